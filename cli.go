@@ -495,7 +495,7 @@ func runCommand(name string, args []string) error {
 			return c.annotateError(err)
 		}
 	}
-	return c.annotateError(act.run(ctx, args))
+	return c.annotateError(c.explainOldServer(ctx, act.run(ctx, args)))
 }
 
 // instantiate returns a new action for the command, with all its flags defined.

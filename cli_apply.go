@@ -141,7 +141,7 @@ func (c *applyCmd) makePlans(ctx context.Context, files []namespaceFile) (plans 
 			}
 		}
 		p, err := f.compare(stored)
-		p.version = current.version
+		p.current = current
 		plans, errs = append(plans, p), append(errs, err)
 	}
 	return plans, errors.Join(errs...)
@@ -153,8 +153,7 @@ func (c *applyCmd) warnScheduledReverts(ctx context.Context, plans []plan) error
 	for _, r := range reverts {
 		affected := func(d difference) bool { return slices.Contains(r.Keys, d.Key) }
 		for _, p := range plans {
-			serverWarns := !c.dryRun && !p.onlyDeletes() // in its response to the write
-			if p.ns == r.Namespace && !serverWarns && !slices.ContainsFunc(p.differences, affected) {
+			if p.ns == r.Namespace && !slices.ContainsFunc(p.differences, affected) {
 				warnf("%s: %s", p.ns, revertNote(r.keyList(), r.localTime(), r.Revision))
 			}
 		}
@@ -209,7 +208,8 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 
 	var releases []release
 	for i, p := range plans {
-		result, err := c.submit(ctx, p.request())
+		w, notes := p.request()
+		result, err := c.submit(ctx, w)
 		if err != nil && c.rollback && releases != nil {
 			return c.rollBack(ctx, releases, fmt.Errorf("%w; undoing %s", p.explain(err), strings.Join(names[:i], ", ")))
 		}
@@ -218,7 +218,7 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 			return fmt.Errorf("%w\napplied: %s; remaining: %s; run \"confman apply\" again",
 				p.explain(err), applied, strings.Join(names[i:], ", "))
 		}
-		printNotes(result.Notes)
+		printNotes(slices.Concat(notes, result.Notes))
 		result.Notes = nil
 		fmt.Print(p.ns + ": ")
 		c.printResult(result)
@@ -254,7 +254,11 @@ func (c *applyCmd) rehearse(ctx context.Context, p plan, plans []plan) error {
 			outgoing = append(outgoing, set)
 		}
 	}
-	if _, err := c.preview(ctx, p.withoutViolations(outgoing, &c.rules).request()); err != nil {
+	w, _ := p.withoutViolations(outgoing, &c.rules).request()
+	if w.changes == nil {
+		return nil
+	}
+	if _, err := c.preview(ctx, w); err != nil {
 		return p.explain(err)
 	}
 	return nil

@@ -15,7 +15,7 @@ type plan struct {
 	namespaceFile
 	existing       map[string]typedValue // current settings, by key
 	desired        map[string]typedValue // settings after the change, by key
-	version        namespaceVersion      // of existing
+	current        namespaceData         // the source of existing
 	differences    []difference
 	missingSecrets []string         // placeholders in the file that match no stored secret
 	deleted        []string         // keys
@@ -70,8 +70,7 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	return p, nil
 }
 
-// resolveVariables returns the settings of a .env file by key. It must resolve names exactly as the
-// server does; see settingChanges.
+// resolveVariables returns the settings of a .env file by key.
 func (f namespaceFile) resolveVariables(keys keySet) (map[string]typedValue, error) {
 	if err := keys.names.check(); err != nil {
 		return nil, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
@@ -314,19 +313,25 @@ func (p plan) checkTruncation() error {
 		p.name, deleted, deletable, p.ns)
 }
 
-func (p plan) onlyDeletes() bool { return len(p.deleted) == len(p.differences) }
-
-// request returns the write that applies the plan. The server rejects a replacement with no keys,
-// so a plan that only deletes is sent as a patch.
-func (p plan) request() writeRequest {
-	w := writeRequest{ns: p.ns, ifMatch: &p.version}
-	switch {
-	case p.onlyDeletes():
-		w.patch = deletions(p.deleted)
-	case p.format == formatEnv:
-		w.replace, w.values = true, textsOf(p.desired)
-	default:
-		w.replace, w.typed = true, p.desired
+// request returns the write that applies the plan, and notes about it.
+func (p plan) request() (w writeRequest, notes []string) {
+	w = writeRequest{ns: p.ns, ifMatch: &p.current.version}
+	for _, d := range p.differences {
+		ch := change{Key: d.Key}
+		if d.To != nil {
+			ch.Value, ch.Type = &d.To.Value, d.To.Type
+		}
+		if d.To != nil && p.format == formatEnv {
+			var note string
+			old := p.current.entries[d.Key]
+			if ch.Type, note = inheritType(d.Key, typedValue{old.Value, old.Type}, d.To.Value); note != "" {
+				notes = append(notes, note)
+			}
+		}
+		w.changes = append(w.changes, ch)
 	}
-	return w
+	if p.format != formatEnv {
+		notes = parsedFile{values: p.desired}.sharedVariableNotes(slices.Collect(maps.Keys(p.desired)), p.existing)
+	}
+	return w, notes
 }

@@ -159,17 +159,8 @@ func (p plan) withoutViolations(sets []*ruleSet, cache *ruleCache) plan {
 	if len(sets) == 0 || p.holdsRules() {
 		return p
 	}
-	all := p.differences
-	p.differences, p.desired = nil, maps.Clone(p.desired)
-	for _, d := range all {
-		switch {
-		case p.violations(d, sets, cache) == nil:
-			p.differences = append(p.differences, d)
-		case d.From == nil:
-			delete(p.desired, d.Key)
-		default:
-			p.desired[d.Key] = p.existing[d.Key]
-		}
-	}
+	p.differences = slices.DeleteFunc(slices.Clone(p.differences), func(d difference) bool {
+		return p.violations(d, sets, cache) != nil
+	})
 	return p
 }

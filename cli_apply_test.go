@@ -14,9 +14,9 @@ import (
 	"testing"
 )
 
-// TestApplyRequests puts a proxy in front of a node. It checks that apply searches the store only if
-// the server is too old to list rules, and that -rollback covers a write that fails after the dry
-// runs have passed, and warns in advance about a node that is down.
+// TestApplyRequests puts a proxy in front of a node. It checks that apply does not search the
+// store, and that -rollback covers a write that fails after the dry runs have passed, and warns in
+// advance about a node that is down.
 func TestApplyRequests(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -26,20 +26,18 @@ func TestApplyRequests(t *testing.T) {
 	n.put(t, first, "A", "1")
 	n.put(t, second, "A", "1")
 
-	var isOld, searched, isNodeDown atomic.Bool
+	var isNodeDown atomic.Bool
 	target, _ := url.Parse(n.url)
 	forward := httputil.NewSingleHostReverseProxy(target)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch query := r.URL.Query(); {
 		case r.URL.Path == "/api/v1/search":
-			searched.Store(true)
+			t.Error("apply searched the store")
 		case isNodeDown.Load() && strings.HasSuffix(r.URL.Path, "/programs"):
 			w.Header().Set("Confman-Node", "node1")
 			fmt.Fprint(w, `{"items":[],"unreadNodes":["node3"]}`)
 			return
-		case isOld.Load() && query.Has("rules-for"):
-			r.URL.RawQuery = "unknown-parameter"
-		case r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, second) && !query.Has("dry-run"):
+		case r.Method == http.MethodPost && strings.HasSuffix(r.URL.Path, second) && !query.Has("dry-run"):
 			r.Header.Set("If-Match", `"1"`) // as after a concurrent write
 		}
 		forward.ServeHTTP(w, r)
@@ -49,15 +47,8 @@ func TestApplyRequests(t *testing.T) {
 	dir := t.TempDir()
 
 	writeFile(t, filepath.Join(dir, first+".env"), "A=3\n")
-	for _, old := range []bool{false, true} {
-		isOld.Store(old)
-		s.mustFailAfterPreview(t, 2, "A must be 1..2", "apply", "-n", dir)
-		if searched.Load() != old {
-			t.Errorf("old server: %v, but searched: %v", old, searched.Load())
-		}
-	}
+	s.mustFailAfterPreview(t, 2, "A must be 1..2", "apply", "-n", dir)
 
-	isOld.Store(false)
 	writeFile(t, filepath.Join(dir, first+".env"), "A=2\n")
 	writeFile(t, filepath.Join(dir, second+".env"), "A=2\n")
 	s.mustFailAfterPreview(t, 1, "undoing "+first+"; rolled back", "apply", "-y", dir, "-wait", "1m", "-rollback")
@@ -68,7 +59,7 @@ func TestApplyRequests(t *testing.T) {
 
 	isNodeDown.Store(true)
 	code, _, stderr := s.run("", "set", first, "A=1", "-wait", "1ms", "-rollback")
-	if code != 1 || !strings.Contains(stderr, "node3; if that lasts") || !strings.Contains(stderr, "node3; rolled back") {
+	if code != 1 || !strings.Contains(stderr, "node3; the rollout is not complete") || !strings.Contains(stderr, "node3; rolled back") {
 		t.Errorf("with a node down: got exit status %d, stderr %q; want a warning and a rollback", code, stderr)
 	}
 }

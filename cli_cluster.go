@@ -86,9 +86,6 @@ func newStatusReport(cluster clusterStatus) statusReport {
 
 	report := statusReport{Healthy: true, Quorum: hasLeader && hasMajority}
 	for _, n := range cluster.Nodes {
-		if n.Problems == nil { // an older server reports neither problems nor its MaxStaleness
-			n.Problems = n.evidentProblems(int64(defaultConfig().Cluster.MaxStaleness))
-		}
 		var lag *uint64
 		if n.isReachable() {
 			lag = new(newest - n.Revision)

@@ -98,70 +98,46 @@ func (c *importCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	current, err := c.readNamespace(ctx, reference{ns: ns}, readOptions{level: preferLinearizable, missingOK: true})
-	if err != nil {
-		return err
-	}
-	stored, isNew := current.typedValues(), current.entries == nil
+	return c.writeFile(ctx, ns, nil, func(current namespaceData) (encryptedFile, error) {
+		return c.encrypt(ctx, ns, f, current)
+	})
+}
+
+// encrypt encrypts the secrets of a file, and plans its import into a namespace.
+func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, current namespaceData) (file encryptedFile, err error) {
+	stored, selected := current.typedValues(), c.toEncrypt
 	if f, err = f.resolve(stored); err != nil {
-		return errors.New(asProblem(err).detail)
+		return file, describeProblem(err)
 	}
-	if c.toEncrypt.names, err = f.selectKeys(c.toEncrypt.names); err != nil {
-		return usageErrorf("%s", asProblem(err).detail)
+	if selected.names, err = f.selectKeys(selected.names); err != nil {
+		return file, usageErrorf("%s", asProblem(err).detail)
 	}
-	f.protect(stored, c.toEncrypt.has)
-	// The server plans again, atomically. Doing it here too refuses a file before any prompt.
-	if _, _, err := f.planImport(stored, false); err != nil {
-		return errors.New(asProblem(err).detail)
+	f.protect(stored, selected.has)
+	if _, _, err := f.planImport(stored, false); err != nil { // before any prompt
+		return file, describeProblem(err)
 	}
 	printNotes(f.notes)
-	c.selectAliases(f, stored)
 
-	file := encryptedFile{values: map[string]string{}, existing: map[string]string{}, types: map[string]string{}, isNew: isNew}
+	types := map[string]string{}
 	for key, v := range f.values {
-		old, exists := stored[key]
-		file.values[key] = v.Value
-		if exists {
-			file.existing[key] = old.Value
-		}
-		if f.format != formatEnv || !isEncrypted(old.Value) { // otherwise the secret keeps its type
-			file.types[key] = v.Type
+		if f.format != formatEnv || !isEncrypted(stored[key].Value) { // otherwise the secret keeps its type
+			types[key] = v.Type
 		}
 	}
+	file = newEncryptedFile(current, textsOf(f.values), types, nil)
 	file.retypesSecrets = true
-	if err := checkRecipients(file.values); err != nil {
-		return err
-	}
-	replacements, err := c.encryptSelected(ctx, ns, file, c.toEncrypt)
+	replacements, err := c.encryptSelected(ctx, ns, file, selected)
 	if err != nil {
-		return err
+		return file, err
 	}
 	for key, value := range replacements {
-		// The server names the secrets that it is told to keep, and knows their current values.
-		if f.values[key].Value != redactedValue {
+		if f.values[key].Value != redactedValue { // planImport names the secrets that it keeps
 			f.values[key] = typedValue{value, "string"}
 		}
 	}
 	maps.Copy(file.values, replacements)
-	return c.writeFile(ctx, writeRequest{ns: ns, typed: f.values}, file)
-}
-
-// selectAliases selects for encryption the new keys that have the variable name of a stored secret,
-// as "confman set" does. They probably hold the same credential.
-func (c *importCmd) selectAliases(f parsedFile, stored map[string]typedValue) {
-	secrets := map[string]string{} // by variable name
-	for _, key := range slices.Sorted(maps.Keys(stored)) {
-		if isEncrypted(stored[key].Value) {
-			secrets[envName(key)] = key
-		}
-	}
-	for _, key := range slices.Sorted(maps.Keys(f.values)) {
-		_, exists := stored[key]
-		if secret := secrets[envName(key)]; secret != "" && !exists && !c.toEncrypt.has(key) && !isEncrypted(f.values[key].Value) {
-			warnf("encrypting the new key %s, because the secret %s has the same variable name", key, secret)
-			c.toEncrypt = secretSelection{enabled: true, names: append(c.toEncrypt.names, key)}
-		}
-	}
+	err = file.plan(parsedFile{format: formatTyped, values: f.values}, stored, false)
+	return file, describeProblem(err)
 }
 
 // readFile reads and parses a file, or standard input.

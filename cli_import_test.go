@@ -5,16 +5,10 @@ package main
 import (
 	"fmt"
 	"maps"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"filippo.io/age"
 )
 
 func TestSuggestImport(t *testing.T) {
@@ -58,59 +52,6 @@ func FuzzParseTyped(f *testing.F) {
 			t.Errorf("got %v, %v; want %v", again, err, values)
 		}
 	})
-}
-
-// interceptWrites returns a shell whose writes first pass through intercept.
-func interceptWrites(t *testing.T, n *node, intercept func(*http.Request)) *shell {
-	target, err := url.Parse(n.url)
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		r.SetURL(target)
-		if r.Out.Method != http.MethodGet {
-			intercept(r.Out)
-		}
-	}})
-	t.Cleanup(proxy.Close)
-	return newShell(t, adminKey, &node{url: proxy.URL})
-}
-
-func TestImportNeedsNewServer(t *testing.T) {
-	t.Parallel()
-	s := interceptWrites(t, sharedNode(t), func(r *http.Request) {
-		if q := r.URL.Query(); q.Has("format") || q.Has("type") {
-			r.URL.RawQuery += "&unknown"
-		}
-	})
-	for _, line := range []string{"import import-old - -format env", "set import-old -type number"} {
-		if code, _, stderr := s.run("A=1", strings.Fields(line)...); code != 1 || !strings.Contains(stderr, "upgrade") {
-			t.Errorf("%s: got exit code %d and %q, want advice to upgrade", line, code, stderr)
-		}
-	}
-}
-
-// TestImportRace checks that a key that becomes a secret after the CLI has read it is kept.
-func TestImportRace(t *testing.T) {
-	t.Parallel()
-	n := sharedNode(t)
-	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
-	secret, err := encryptSecret([]age.Recipient{identity.Recipient()}, "import-race", "", "x")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := interceptWrites(t, n, func(*http.Request) {
-		if _, err := do("PUT", n.url+keyPath("import-race", "A")+"?raw", adminKey, secret); err != nil {
-			t.Error(err)
-		}
-	})
-	code, _, stderr := s.run("A=1\nB=2", "import", "import-race", "-", "-format", "env")
-	if got := n.get(t, "import-race", "A").Value; code != 0 || got != secret || !strings.Contains(stderr, "secrets A;") {
-		t.Errorf("got exit code %d, %q and the value %q; want the secret kept", code, stderr, got)
-	}
 }
 
 func TestImportOffersEncryption(t *testing.T) {

@@ -227,13 +227,13 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	if err := c.applyFlags(fields); err != nil {
 		return err
 	}
-	issued, err := c.putAPIKey(ctx, name, fields, true)
+	issued, err := c.addAPIKey(ctx, name, fields)
 	if err != nil {
 		return err
 	}
 	if c.issuer != "" {
 		c.printTokenGrants(issued)
-	} else if err := c.printKey(ctx, name, issued, "0s"); err != nil {
+	} else if err := c.printKey(ctx, name, issued, noGrace); err != nil {
 		return err
 	}
 	printExpiry(issued)
@@ -303,7 +303,7 @@ func (c *keyCmd) applyFlags(fields map[string]any) (err error) {
 
 // setKey updates the fields of an API key that the flags specify, and preserves the others.
 func (c *keyCmd) setKey(ctx context.Context, name string) error {
-	fields, err := c.getAPIKeyFields(ctx, name)
+	fields, etag, err := c.getAPIKeyFields(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -313,7 +313,7 @@ func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	if err := c.applyFlags(fields); err != nil {
 		return err
 	}
-	issued, err := c.putAPIKey(ctx, name, fields, false)
+	issued, err := c.updateAPIKey(ctx, name, fields, etag)
 	if err != nil {
 		return err
 	}
@@ -345,6 +345,9 @@ func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
 	return nil
 }
 
+// noGrace is the grace period for an API key that nobody uses yet.
+const noGrace = "0s"
+
 // printKey prints a new API key and, on a terminal, a sign-in link. If the response with the key
 // was lost, it rotates again with the given grace period, which also limits all earlier secrets.
 func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, grace string) (err error) {
@@ -357,6 +360,10 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, gr
 		warnf("%s", issued.Warning)
 	}
 	if _, err := fmt.Println(issued.Key); err != nil {
+		if grace != noGrace { // "key rm" would also revoke the API key that is in use
+			return fmt.Errorf(`cannot print the new API key: %w; the old one stops working within an hour, `+
+				`so run "confman key rotate %s" again now`, err, shellQuote(name))
+		}
 		return fmt.Errorf(`the API key was created but cannot be printed: %w; remove it with "confman key rm"`, err)
 	}
 	if c.fromLogin {
@@ -374,7 +381,9 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, gr
 	if isLoopbackURL(c.urls[0]) {
 		scope = " (this machine only)"
 	}
-	warnf(`sign-in link for a browser or "confman login LINK"%s: %s`, scope, signInLink(c.urls[0], issued.Key, chain))
+	// warnf would hide the API key in the link.
+	fmt.Fprintf(safeStderr, "confman: sign-in link for a browser or \"confman login LINK\"%s: %s\n",
+		scope, signInLink(c.urls[0], issued.Key, chain))
 	return nil
 }
 

@@ -166,7 +166,7 @@ func (c *loginCmd) offerSSO(ctx context.Context) (verifier string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	providers, err := c.getLoginProviders(ctx)
-	if err != nil || len(providers.Issuers) == 0 { // older nodes return an error
+	if err != nil || len(providers.Issuers) == 0 {
 		return ""
 	}
 	if !containsAddress(c.urls, providers.URL) { // redeemCode would reject the code

@@ -27,6 +27,20 @@ func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
 	return names.entries, err
 }
 
+// write returns the write that stores lists of public keys by name, and deletes the names whose list
+// is empty. It requires that those names are still as they are in b.
+func (b addressBook) write(lists map[string][]string) writeRequest {
+	w := writeRequest{ns: namesNamespace, ifRevisions: map[string]uint64{}}
+	for name, keys := range lists {
+		ch := change{Key: name}
+		if len(keys) > 0 {
+			ch.Value, ch.Type = new(strings.Join(keys, " ")), "string"
+		}
+		w.changes, w.ifRevisions[name] = append(w.changes, ch), b[name].Revision
+	}
+	return w
+}
+
 func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
 
 // isReservedName reports whether a name would read as the user or as an abbreviated key.
@@ -300,7 +314,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	var lists, secrets []difference
 	for _, d := range changes {
 		switch {
-		case d.To == nil || w.patch[d.Key] != nil: // deleted, or supplied by this client
+		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
 		case isEncrypted(d.To.Value):
 			secrets = append(secrets, d)
 		case isKeyList(w.ns, d.Key):
@@ -404,14 +418,14 @@ type storedSecret struct {
 // A secretNamespace holds the secrets and the recipient list of a namespace.
 type secretNamespace struct {
 	name    string
-	version namespaceVersion
+	data    namespaceData
 	list    []string       // empty if there is no AGE_RECIPIENTS
 	secrets []storedSecret // sorted by key
 }
 
 // newSecretNamespace selects the secrets and the recipient list from the content of a namespace.
 func newSecretNamespace(ns string, data namespaceData) secretNamespace {
-	n := secretNamespace{name: ns, version: data.version}
+	n := secretNamespace{name: ns, data: data}
 	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
 		switch e := data.entries[key]; {
 		case key == recipientsKey:
@@ -656,7 +670,7 @@ func (c *cli) warnCanceledReverts(ctx context.Context, plans ...reencryption) er
 }
 
 // batches splits the change into writes that the server accepts. The first has the recipient list.
-func (p reencryption) batches() (batches []map[string]string) {
+func (p reencryption) batches() (batches [][]change) {
 	const maxBatchSize = 1 << 20
 	size := 0
 	for _, key := range append([]string{recipientsKey}, p.secretKeys()...) {
@@ -666,24 +680,26 @@ func (p reencryption) batches() (batches []map[string]string) {
 		}
 		n := len(p.name) + len(key) + len(value)
 		if size += n; size > maxBatchSize || batches == nil {
-			batches, size = append(batches, map[string]string{}), n
+			batches, size = append(batches, nil), n
 		}
-		batches[len(batches)-1][key] = value
+		old, last := p.data.entries[key], len(batches)-1
+		batches[last] = append(batches[last], change{key, &value, keptType(typedValue{old.Value, old.Type}, value)})
 	}
 	return batches
 }
 
 // applyReencryption writes a plan, in one revision unless it is too large.
 func (c *cli) applyReencryption(ctx context.Context, p reencryption) error {
+	version := p.data.version // of the whole namespace, because a new secret would be missed
 	for _, batch := range p.batches() {
-		result, err := c.submit(ctx, writeRequest{ns: p.name, values: batch, ifMatch: &p.version})
+		result, err := c.submit(ctx, writeRequest{ns: p.name, changes: batch, ifMatch: &version})
 		if errors.Is(err, errPrecondition) {
 			return fmt.Errorf("%s changed before all its secrets were re-encrypted; run the command again", p.name)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
-		p.version = result.version
+		version = result.version
 		c.printResult(result)
 	}
 	return nil

@@ -41,50 +41,112 @@ func (s *secretSelection) add(list string) error {
 	return nil
 }
 
-// An encryptedFile is a file that is ready to be sent: its secrets are encrypted.
+// An encryptedFile is a file on its way into a namespace.
 type encryptedFile struct {
-	text     []byte
 	values   map[string]string // by name
-	existing map[string]string // the namespace's current values for the same names
+	existing map[string]string // the values that they replace; see predecessors
 	isNew    bool              // the namespace does not exist yet
 
 	types          map[string]string // of the values that have one; the others inherit theirs
 	stored         map[string]entry  // the entries that hold the existing values
 	retypesSecrets bool              // a secret counts as changed if only its type differs
+
+	// Set once the secrets are encrypted.
+	replacements map[string]string // see encryptSelected
+	changes      []change
+	notes        []string // about the changes
 }
 
-// encryptFile parses a file for a namespace, and encrypts the selected settings and those that are
-// already secrets in the namespace. typ, if set, is the type of all settings.
-func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, typ string, selected secretSelection) (out encryptedFile, err error) {
-	f, err := parseImportFile(ns, text)
-	if err != nil {
-		return out, errors.New(asProblem(err).detail)
+// newEncryptedFile pairs values with what they replace in a namespace. keys maps the names that are
+// not keys themselves.
+func newEncryptedFile(current namespaceData, values, types, keys map[string]string) encryptedFile {
+	file := encryptedFile{
+		values: values, types: types, isNew: current.entries == nil,
+		existing: map[string]string{}, stored: map[string]entry{},
 	}
-	if typ != "" {
-		if f, err = f.withType(typ); err != nil {
-			return out, usageErrorf("%s", asProblem(err).detail)
+	predecessor := predecessors(current)
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		key := cmp.Or(keys[name], name)
+		e := predecessor(key)
+		if e.Key == "" {
+			continue
+		}
+		file.existing[name], file.stored[name] = e.Value, e
+		if e.Key != key && !isEncrypted(values[name]) {
+			warnf("encrypting the new key %s, because the secret %s has the same variable name", key, e.Key)
 		}
 	}
-	out = encryptedFile{text: text, values: f.values(), types: f.types(), retypesSecrets: typ != ""}
-	if err := checkRecipients(out.values); err != nil {
-		return out, err
+	return file
+}
+
+// predecessors returns a function that finds the entry whose place a key takes: its own or, for a new
+// key, a secret with the same variable name. Both spellings probably hold the same credential, so
+// the new one must be encrypted too. The entry is zero if there is none.
+func predecessors(current namespaceData) func(key string) entry {
+	secrets := map[string]entry{} // by variable name
+	for _, key := range slices.Sorted(maps.Keys(current.entries)) {
+		if e := current.entries[key]; isEncrypted(e.Value) && secrets[envName(key)].Key != envName(key) {
+			secrets[envName(key)] = e
+		}
 	}
-	if err := c.loadExisting(ctx, f, &out); err != nil {
-		return out, err
+	return func(key string) entry { return cmp.Or(current.entries[key], secrets[envName(key)]) }
+}
+
+// encryptFlatFile encrypts the selected settings of a file and those that are already secrets in the
+// namespace, and plans its write. With prune, that deletes the variables that the file omits.
+func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespaceData, selected secretSelection, prune bool) (
+	file encryptedFile, err error,
+) {
+	parsed, err := f.parsed()
+	if err != nil {
+		return file, describeProblem(err)
 	}
-	replacements, err := c.encryptSelected(ctx, ns, out, selected)
-	if err != nil || len(replacements) == 0 {
-		return out, err
+	stored := current.typedValues()
+	resolved, err := parsed.resolve(stored)
+	if err == nil {
+		err = file.plan(resolved, stored, prune) // refuse a file before any prompt
 	}
-	printNotes(f.notes) // the node cannot report these, because it will not see the original text
-	maps.Copy(out.values, replacements)
-	out.text, err = f.marshalWith(replacements)
-	return out, err
+	if err != nil {
+		return file, describeProblem(err)
+	}
+
+	file = newEncryptedFile(current, f.values(), f.types(), resolved.keys)
+	file.retypesSecrets = f.typ != ""
+	if file.replacements, err = c.encryptSelected(ctx, f.ns, file, selected); err != nil {
+		return file, err
+	}
+	for name, value := range file.replacements {
+		key := cmp.Or(resolved.keys[name], name)
+		file.values[name], resolved.values[key] = value, typedValue{value, "string"}
+		if f.object == nil {
+			resolved.values[key] = typedValue{value, keptType(stored[key], value)}
+		}
+	}
+	err = file.plan(resolved, stored, prune)
+	return file, describeProblem(err)
+}
+
+// plan sets the changes that import a resolved file.
+func (f *encryptedFile) plan(resolved parsedFile, stored map[string]typedValue, prune bool) error {
+	changes, extras, err := resolved.planImport(stored, prune)
+	f.changes, f.notes = changes, extras.Notes
+	return err
+}
+
+// describeProblem converts an error from code that the CLI shares with the server to its detail.
+func describeProblem(err error) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(asProblem(err).detail)
 }
 
 // encryptSelected returns what to send in place of some values of a file: the ciphertexts of the
 // selected settings, of existing secrets and of passwords that the user accepts, and the recipients.
 func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile, selected secretSelection) (map[string]string, error) {
+	if err := checkRecipients(file.values); err != nil {
+		return nil, err
+	}
 	accepted, err := c.offerEncryption(ctx, file, ns, selected)
 	if err != nil {
 		return nil, err
@@ -165,53 +227,6 @@ func checkRecipients(values map[string]string) error {
 	if _, err := encryptSecret(recipients, "check", "", ""); err != nil {
 		return fmt.Errorf("the public keys in %s cannot be used together: %w", recipientsKey, err)
 	}
-	return nil
-}
-
-// loadExisting records in out the namespace's current values for the names in a file. It previews a
-// write of empty values, so no node sees the real ones.
-func (c *cli) loadExisting(ctx context.Context, f importFile, out *encryptedFile) error {
-	empty, aliases := map[string]string{}, map[string]string{}
-	for name := range f.values() {
-		empty[name] = ""
-	}
-	isEnvFile := f.object == nil && !f.isConsulExport
-	if !isEnvFile { // a new key may map to the same variable name as an existing secret
-		keys, err := c.fetchKeys(ctx, reference{ns: f.ns}, preferLinearizable)
-		if err != nil && !isNotFound(err) {
-			return err
-		}
-		for key := range f.values() {
-			if other, ok := keys.names.keys[envName(key)]; ok && !keys.exists[key] {
-				empty[other] = ""
-				aliases[key] = other
-			}
-		}
-	}
-	body, err := f.marshalWith(empty)
-	if err != nil {
-		return err
-	}
-	result, err := c.preview(ctx, writeRequest{ns: f.ns, file: body})
-	if err != nil {
-		return err
-	}
-
-	existing, stored := map[string]string{}, map[string]entry{}
-	for _, item := range result.Items {
-		if item.From == nil {
-			continue
-		}
-		name := item.Key
-		if _, inFile := empty[name]; !inFile && isEnvFile {
-			name = envName(name)
-		}
-		existing[name], stored[name] = item.From.Value, *item.From
-	}
-	for key, other := range aliases {
-		existing[key], stored[key] = existing[other], stored[other]
-	}
-	out.existing, out.stored, out.isNew = existing, stored, !result.version.exists()
 	return nil
 }
 
@@ -481,7 +496,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	}
 	n := newSecretNamespace(ns, data)
 	if len(n.secrets) == 0 {
-		fmt.Printf("%s has no secrets\n", ns)
+		fmt.Printf("%s has no secrets\n", hideCredentials(ns))
 		return nil
 	}
 	r, err := c.loadRoster(ctx)

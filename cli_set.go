@@ -99,30 +99,56 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 			warnf("%s", note)
 		}
 	}
-	file, err := c.encryptFile(ctx, ns, text, c.typ, c.toEncrypt)
+	f, err := parseImportFile(ns, text)
 	if err != nil {
-		return err
+		return errors.New(asProblem(err).detail)
 	}
-	for _, setting := range settings {
-		name, value, _ := strings.Cut(setting, "=")
-		if value != "" && !isEncrypted(value) && isEncrypted(file.values[name]) {
-			warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %[1]s"`, name, ns)
+	if c.typ != "" {
+		if f, err = f.withType(c.typ); err != nil {
+			return usageErrorf("%s", asProblem(err).detail)
 		}
 	}
-	return c.writeFile(ctx, writeRequest{ns: ns, file: file.text, valueType: c.typ}, file)
+	if err := checkRecipients(f.values()); err != nil { // before any request
+		return err
+	}
+	names := slices.AppendSeq(slices.Collect(maps.Keys(f.values())), maps.Keys(f.object))
+	return c.writeFile(ctx, ns, names, func(current namespaceData) (encryptedFile, error) {
+		file, err := c.encryptFlatFile(ctx, f, current, c.toEncrypt, false)
+		for _, setting := range settings {
+			name, value, _ := strings.Cut(setting, "=")
+			if value != "" && !isEncrypted(value) && isEncrypted(file.values[name]) {
+				warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %[1]s"`, name, ns)
+			}
+		}
+		return file, err
+	})
 }
 
-// writeFile submits w, which holds file, reports the change and follows its rollout.
-func (c *cli) writeFile(ctx context.Context, w writeRequest, file encryptedFile) error {
-	ns := w.ns
-	programs, err := c.programsBeforeChange(ctx, ns)
+// writeFile writes a file, reports the change and follows its rollout. prepare encrypts the file for
+// the current state of the namespace, and is called again if a concurrent write changes what it
+// relied on. names is as for readForUpdate.
+func (c *cli) writeFile(ctx context.Context, ns string, names []string, prepare func(namespaceData) (encryptedFile, error)) error {
+	var file encryptedFile
+	var programs []runningProgram
+	var result writeResult
+	err := conflictRetryPolicy(ns).do(ctx, func() error {
+		current, err := c.readForUpdate(ctx, ns, names...)
+		if err != nil {
+			return err
+		}
+		if file, err = prepare(current); err != nil {
+			return err
+		}
+		if programs, err = c.programsBeforeChange(ctx, ns); err != nil {
+			return err
+		}
+		result, err = c.submit(ctx, newWrite(ns, current, file.changes))
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	result, err := c.submit(ctx, w)
-	if err != nil {
-		return err
-	}
+	result.Notes = slices.Concat(file.notes, result.Notes)
 	if file.isNew {
 		warnf("%s is a new namespace", ns)
 	}
@@ -320,22 +346,34 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 		return errors.Join(err, removeDraft(draft))
 	}
 
-	file, err := c.encryptFile(ctx, ns, after, "", secretSelection{})
+	f, err := parseImportFile(ns, after)
+	if err != nil {
+		return keepDraft(errors.New(asProblem(err).detail))
+	}
+	file, err := c.encryptFlatFile(ctx, f, current, secretSelection{}, true)
 	if err != nil {
 		return keepDraft(err)
 	}
 	// The draft stays on disk if the write fails, so replace its plaintext secrets first.
-	if err := writeFileSync(draft, file.text); err != nil {
-		return err
+	if len(file.replacements) > 0 {
+		if after, err = f.marshalWith(file.replacements); err != nil {
+			return keepDraft(err)
+		}
+		if err := writeFileSync(draft, after); err != nil {
+			return err
+		}
 	}
 	programs, _ := c.programsBeforeChange(ctx, ns)
-	result, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: file.text, ifMatch: &current.version})
+	w := newWrite(ns, current, file.changes)
+	w.ifMatch = &current.version // the user has seen, and decided on, every key
+	result, err := c.submit(ctx, w)
 	if errors.Is(err, errPrecondition) {
-		return saveConflictingEdit(ns, draft, variables, file.text)
+		return saveConflictingEdit(ns, draft, variables, after)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nyour draft is in %s", err, draft)
 	}
+	printNotes(file.notes)
 	printRestarts(programs)
 	c.printResult(result)
 	return removeDraft(draft)
@@ -465,16 +503,20 @@ func (c *rmCmd) check(args []string) error {
 
 func (c *rmCmd) run(ctx context.Context, args []string) error {
 	ns, names := args[0], args[1:]
-	keys, err := c.fetchKeys(ctx, reference{ns: ns}, linearizable)
+	opts := readOptions{level: linearizable}
+	if len(names) > 0 {
+		opts.names = append(slices.Clone(names), recipientsKey)
+	}
+	current, err := c.readNamespace(ctx, reference{ns: ns}, opts)
 	if err != nil {
 		return err
 	}
 	if len(names) == 0 {
-		return c.removeNamespace(ctx, ns, slices.Sorted(maps.Keys(keys.exists)))
+		return c.removeNamespace(ctx, ns, current)
 	}
 
-	patch := map[string]*string{}
-	var missing []string
+	keys := newKeySet(maps.Keys(current.entries))
+	var found, missing []string
 	for _, name := range names {
 		key, err := keys.resolve(name)
 		if err != nil {
@@ -483,7 +525,7 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 		if !keys.exists[key] {
 			missing = append(missing, name)
 		}
-		patch[key] = nil
+		found = append(found, key)
 	}
 	if missing != nil {
 		return fmt.Errorf(`%s has no key %s, so nothing was changed; run "confman get %[1]s" to list keys`,
@@ -493,7 +535,7 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	result, err := c.submit(ctx, writeRequest{ns: ns, patch: patch})
+	result, err := c.submit(ctx, newWrite(ns, current, deletions(found)))
 	if err != nil {
 		return err
 	}
@@ -502,7 +544,8 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 }
 
 // removeNamespace deletes all keys of a namespace, and then the namespace itself.
-func (c *rmCmd) removeNamespace(ctx context.Context, ns string, keys []string) error {
+func (c *rmCmd) removeNamespace(ctx context.Context, ns string, current namespaceData) error {
+	keys := slices.Sorted(maps.Keys(current.entries))
 	if len(keys) == 0 {
 		if err := c.confirm(fmt.Sprintf("Delete the empty namespace %s?", ns)); err != nil {
 			return err
@@ -510,7 +553,7 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string, keys []string) e
 	}
 	question := fmt.Sprintf("Delete %s and its %d setting(s)?", ns, len(keys))
 	for batch := range slices.Chunk(keys, maxChanges) {
-		if err := c.removeBatch(ctx, ns, batch, question); err != nil {
+		if err := c.removeBatch(ctx, ns, current, batch, question); err != nil {
 			return err
 		}
 	}
@@ -524,14 +567,13 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string, keys []string) e
 
 // removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
 // Only the server knows the sizes of the values and its own limit for a request body.
-func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, question string) error {
-	w := writeRequest{ns: ns, patch: deletions(keys)}
-	body, err := w.body()
-	if err != nil {
-		return err
+func (c *rmCmd) removeBatch(ctx context.Context, ns string, current namespaceData, keys []string, question string) error {
+	w := writeRequest{ns: ns, changes: deletions(keys), ifRevisions: map[string]uint64{}}
+	for _, key := range keys {
+		w.ifRevisions[key] = current.entries[key].Revision
 	}
 	// A server closes the connection on an oversized body, which can hide its 413 from the client.
-	if len(body) <= defaultMaxBodyBytes {
+	if !w.isOversized() {
 		err := c.confirmAndWrite(ctx, w, question)
 		if err == nil {
 			c.yes = true // one confirmation covers all batches
@@ -541,10 +583,10 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, quest
 		}
 	}
 	half := len(keys) / 2
-	if err := c.removeBatch(ctx, ns, keys[:half], question); err != nil {
+	if err := c.removeBatch(ctx, ns, current, keys[:half], question); err != nil {
 		return err
 	}
-	return c.removeBatch(ctx, ns, keys[half:], question)
+	return c.removeBatch(ctx, ns, current, keys[half:], question)
 }
 
 // submit sends a write, scheduling a revert if -revert was given.
@@ -568,18 +610,15 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 	if err != nil {
 		return err
 	}
-	for _, key := range preview.Left {
-		warnf("skipping %s, which has been modified since", key)
-	}
+	warnSkipped(preview.Left)
 	printNotes(preview.Notes)
 	programs, err := c.programsBeforeChange(ctx, w.ns)
 	if err != nil {
 		return err
 	}
 	if len(preview.Items) == 0 {
-		if revision, err := strconv.Atoi(w.undo); err == nil && revision > 1 && len(preview.Left) > 0 {
-			warnf(`run "confman undo %s@%d %s" to roll back the later changes too`,
-				w.ns, revision-1, shellJoin(preview.Left))
+		if err := c.checkSkipped(ctx, w, preview.Left); err != nil {
+			return err
 		}
 		return c.finishChange(ctx, w.ns, writeResult{}, programs)
 	}
@@ -602,7 +641,13 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 	if err != nil {
 		return err
 	}
-	result.Notes = slices.DeleteFunc(result.Notes, func(note string) bool { return slices.Contains(preview.Notes, note) })
+	warnSkipped(withoutStrings(result.Left, preview.Left))
+	if result.Changed == 0 {
+		if err := c.checkSkipped(ctx, w, result.Left); err != nil {
+			return err
+		}
+	}
+	result.Notes = withoutStrings(result.Notes, preview.Notes)
 	return c.finishChange(ctx, w.ns, result, programs)
 }
 

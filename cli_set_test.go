@@ -4,8 +4,10 @@
 package main
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -13,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,7 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSetRequestCount checks that set costs two requests, a dry run and the write, and only one
+// TestSetRequestCount checks that set costs two requests, a read and the write, and only one
 // append to the Raft log.
 func TestSetRequestCount(t *testing.T) {
 	t.Parallel()
@@ -424,6 +427,7 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 		}
 		return existing
 	}
+	client := &apiClient{credentials: credentials{key: adminKey}, urls: []string{n.url}, http: http.DefaultClient}
 	changed := 0
 	for range 60 {
 		for key, value := range randomSettings(secret, secret) {
@@ -448,22 +452,12 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 		if len(p.differences) == 0 {
 			continue
 		}
-		w := p.request()
-		method, query := http.MethodPatch, ""
-		if w.replace {
-			method, query = http.MethodPut, "raw"
-		}
-		body, err := w.body()
-		if err != nil {
+		if p.current, err = client.readForUpdate(t.Context(), ns); err != nil {
 			t.Fatal(err)
 		}
-		var result struct{ Changed int }
-		resp := n.request(t, method, "/api/v1/config/"+ns+"?"+query, string(body))
-		if resp.status == http.StatusGatewayTimeout { // the next round reads the namespace again
-			continue
-		}
-		if resp.status != http.StatusOK || json.Unmarshal(resp.body, &result) != nil || result.Changed != len(p.differences) {
-			t.Fatalf("%q over %q: got %v, want %d changes", text, existing, resp, len(p.differences))
+		w, _ := p.request()
+		if result, err := client.writeSettings(t.Context(), w); err != nil || int(result.Changed) != len(p.differences) {
+			t.Fatalf("%q over %q: got %+v, %v; want %d changes", text, existing, result, err, len(p.differences))
 		}
 		changed++
 		after := read()
@@ -525,19 +519,176 @@ func TestApplyPlan(t *testing.T) {
 	}
 }
 
-// TestCopyMissingIsConditional checks that "copy -missing" keeps a key that is created meanwhile.
-func TestCopyMissingIsConditional(t *testing.T) {
-	t.Parallel()
-	n := sharedNode(t)
-	n.put(t, "missing-from", "A", "copied")
-	n.put(t, "missing-to", "B", "1")
+// newWriteProxy returns a proxy that calls before ahead of each write. With isPrevious, it acts like
+// the previous release, which has no batch route and cannot list selected keys.
+func newWriteProxy(t *testing.T, n *node, isPrevious bool, before func()) *node {
 	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
-		if isMutatingRequest(r.Method, r.URL.Query()) {
-			n.put(t, "missing-to", "A", "created")
+		switch {
+		case isPrevious && strings.Contains(r.URL.Path, "/batch/"):
+			r.URL.Path = "/api/v1/unknown"
+		case isPrevious && r.URL.Query().Has("variable"):
+			r.URL.RawQuery += "&unknown"
+		case isMutatingRequest(r.Method, r.URL.Query()):
+			before()
 		}
 	})
-	code, _, stderr := newShell(t, adminKey, proxy).run("", "copy", "missing-from", "missing-to", "-missing", "-y")
-	if got := n.get(t, "missing-to", "A").Value; code != 1 || got != "created" || !strings.Contains(stderr, "concurrently") {
-		t.Errorf("got exit code %d, stderr %q and the value %q; want a failure that keeps the value", code, stderr, got)
+	return proxy
+}
+
+// TestConcurrentWrite changes a key between the read and the write of each command, and checks that
+// the command does not overwrite it.
+func TestConcurrentWrite(t *testing.T) {
+	t.Parallel()
+	const plain, secret = "concurrent", "a secret"
+	cases := []struct {
+		line       string // NS has A=2 (it was 1), a secret S and the recipient NS-ana; NS-from has A and B
+		key, value string // the concurrent write to NS, or else to confman.names
+		write      int    // how many of the command's writes precede it
+		wantCode   int
+	}{
+		{"set NS A=mine", "A", secret, 0, 0}, // it starts again, and encrypts its value
+		{"set NS license_code=mine", "LICENSE_CODE", secret, 0, 0},
+		{"set NS A=mine", "OTHER", plain, 0, 0},
+		{"import NS NS.env", "A", secret, 0, 0},
+		{"edit NS", "A", plain, 0, 1},
+		{"apply -y NS.env", "A", plain, 0, 1},
+		{"rm NS A", "A", plain, 0, 1},
+		{"rm NS A", "OTHER", plain, 0, 0},
+		{"rm NS -y", "A", plain, 0, 1},
+		{"copy NS-from NS -y", "A", secret, 0, 1},
+		{"copy NS-from NS -y", "OTHER", plain, 0, 0},
+		{"copy NS-from NS -y -missing", "B", plain, 0, 1},
+		{"undo NS REVISION -y", "A", plain, 0, 1},
+		{"undo NS@BEFORE", "A", plain, 0, 1},
+		{"reseal NS -y", "S", secret, 0, 1},
+		{"share NS NS-bo PUBLIC -y", "S", secret, 0, 1},
+		{"share NS NS-bo PUBLIC -y", "NS-bo", "PUBLIC", 1, 1},
+		{"unshare NS NS-ana -y", "S", secret, 0, 1},
+		{"unshare * NS-ana -y", "NS-ana", "PUBLIC", 1, 1},
+	}
+	runConcurrently(t, []string{"current", "previous"}, func(t *testing.T, release string) {
+		n := startCluster(t, 1).nodes[0]
+		s := newShell(t, adminKey, n)
+		own := s.newAgeKey("age.key")
+		s.env = append(s.env, "VISUAL=sed -i s/A=2/A=3/")
+		for i, tc := range cases {
+			ns := fmt.Sprint("race", i)
+			_, ana := newEncryptedValue(t, "")
+			_, public := newEncryptedValue(t, "")
+			recipients, _ := parseRecipients(own + " " + ana)
+			encrypt := func(ns string) string {
+				value, _ := encryptSecret(recipients, ns, "", rand.Text())
+				return value
+			}
+			patch := func(ns string, values map[string]string) {
+				body, _ := json.Marshal(values)
+				n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
+			}
+			patch(namesNamespace, map[string]string{ns + "-ana": ana})
+			patch(ns+"-from", map[string]string{"A": "copied", "B": "copied"})
+			patch(ns, map[string]string{"A": "1", "S": encrypt(ns), recipientsKey: own + " " + ana})
+			n.put(t, ns, "A", "2")
+			revision := n.lastEvent(t, ns).Revision
+			s.writeText(ns+".env", "A=mine\n")
+			expand := strings.NewReplacer("NS-", ns+"-", "NS", ns, "PUBLIC", public,
+				"REVISION", fmt.Sprint(revision), "BEFORE", fmt.Sprint(revision-1)).Replace
+
+			target, key, value := ns, tc.key, expand(tc.value)
+			if strings.HasPrefix(key, "NS-") {
+				target, key, value = namesNamespace, expand(key), ana+" "+value
+			} else if value == secret {
+				value = encrypt(ns)
+			}
+			var writes atomic.Int32
+			proxy := newWriteProxy(t, n, release == "previous", func() {
+				if int(writes.Add(1)) == tc.write+1 {
+					n.put(t, target, key, value)
+				}
+			})
+			s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+			code, out := s.runInTerminal(replyTo("[y/N] ", "y\n"), strings.Fields(expand(tc.line))...)
+
+			got := n.get(t, target, key).Value
+			isSet := strings.HasPrefix(tc.line, "set") && tc.value == secret
+			if isSet {
+				name, _, _ := strings.Cut(strings.Fields(tc.line)[2], "=")
+				got = n.get(t, ns, name).Value
+			}
+			if code != tc.wantCode || isSet && !isEncrypted(got) || !isSet && got != value {
+				t.Errorf("%s, with a write to %s: got exit code %d and the value %q, want %d\n%s", tc.line, key, code, got, tc.wantCode, out)
+			}
+		}
+	})
+}
+
+// TestConcurrentKeySet checks that "key set" does not undo a demotion or a removal.
+func TestConcurrentKeySet(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	const path = "/api/v1/keys/ci"
+	for method, body := range map[string]string{http.MethodPut: `{"role":"reader"}`, http.MethodDelete: ""} {
+		n.request(t, http.MethodPut, path, `{"role":"admin"}`)
+		proxy := newWriteProxy(t, n, false, func() { n.request(t, method, path, body) })
+		newShell(t, adminKey, proxy).mustFail(1, "concurrently", "key", "set", "ci", "-expires", "90d")
+		if keys := newShell(t, adminKey, n).mustRun("key"); regexp.MustCompile(`(?m)^ci +admin`).MatchString(keys) {
+			t.Errorf("after a concurrent %s: got\n%s", method, keys)
+		}
+	}
+}
+
+// TestConcurrentBatchedUndo checks that a restore in several writes stops at a write in between.
+func TestConcurrentBatchedUndo(t *testing.T) {
+	t.Parallel()
+	n, ns := startCluster(t, 1).nodes[0], "web"
+	n.put(t, ns, "z", "old")
+	past := fmt.Sprint(ns, "@", n.lastEvent(t, ns).Revision)
+	values := map[string]string{}
+	for i := range maxChanges {
+		values[fmt.Sprint(i)] = ""
+	}
+	body, _ := json.Marshal(values)
+	n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
+	n.put(t, ns, "z", "new")
+
+	var writes atomic.Int32
+	proxy := newWriteProxy(t, n, false, func() {
+		if writes.Add(1) == 2 {
+			n.put(t, ns, "z", "concurrent")
+		}
+	})
+	code, _, stderr := newShell(t, adminKey, proxy).run("", "undo", past, "-y")
+	if got := n.get(t, ns, "z").Value; code != 1 || got != "concurrent" || !strings.Contains(stderr, "batch 2 of 2") {
+		t.Errorf("got exit code %d, %q and the value %q; want the second batch to fail", code, stderr, got)
+	}
+}
+
+// TestWriteToPreviousRelease checks that the fallback stores the same values and types as a batch.
+func TestWriteToPreviousRelease(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	proxy := newWriteProxy(t, n, true, func() {})
+	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{proxy.url}, http: http.DefaultClient}
+	want := map[string]typedValue{}
+	for _, tc := range []struct {
+		changes []change
+		fails   bool
+	}{
+		{changes: []change{{"n", new("1.50"), "number"}, {"j", new(`{"a": [1, 2]}`), "json"}, {"s", new("true"), "string"}}},
+		{changes: []change{{"d", new("2026-01-31"), "datetime"}, {"null", new("null"), "json"}}},
+		{changes: []change{{"d", new("2026-02-01"), "datetime"}, {Key: "n"}}},
+		{changes: []change{{"s/child", new("5"), "json"}}, fails: true}, // an import would delete s
+		{changes: deletions([]string{"d"})},
+	} {
+		current, _ := c.readForUpdate(t.Context(), "write-previous")
+		_, err := c.writeSettings(t.Context(), newWrite("write-previous", current, tc.changes))
+		for _, ch := range tc.changes {
+			if delete(want, ch.Key); ch.Value != nil && !tc.fails {
+				want[ch.Key] = typedValue{*ch.Value, ch.Type}
+			}
+		}
+		current, _ = c.readForUpdate(t.Context(), "write-previous")
+		if got := current.typedValues(); (err != nil) != tc.fails || !maps.Equal(got, want) {
+			t.Errorf("got %v, %v; want %v", got, err, want)
+		}
 	}
 }

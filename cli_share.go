@@ -17,7 +17,12 @@ import (
 // shareCmd is "confman share".
 type shareCmd struct{ *cli }
 
-var errPrivateKeyAsName = errors.New("NAME is a private key; use a name or a public key (age1...)")
+var errPrivateKeyAsName = errors.New("NAME is a private key or an API key; use a name or a public key (age1...)")
+
+// isKeyAsName reports whether a name, which would be stored in the audit log, must stay secret.
+func isKeyAsName(name string) bool {
+	return strings.Contains(name, "AGE-SECRET-KEY-") || hasCredential(name)
+}
 
 func (c *shareCmd) check(args []string) error {
 	if len(args) < 2 {
@@ -27,7 +32,7 @@ func (c *shareCmd) check(args []string) error {
 	if strings.HasPrefix(name, "age1") {
 		return errors.New("missing NAME before the public key")
 	}
-	if strings.Contains(name, "AGE-SECRET-KEY-") {
+	if isKeyAsName(name) {
 		return errPrivateKeyAsName
 	}
 	if isReservedName(name) {
@@ -85,7 +90,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			warnf(`%s has other public keys, which gain nothing: %s; if one is lost, run "confman unshare '*' %s"`,
 				name, r.describeAll(others), abbreviateKey(others[0]))
 		}
-		errs = append(errs, c.saveName(ctx, name, uniqueStrings(stored, keys)))
+		errs = append(errs, c.saveName(ctx, r.book, name, uniqueStrings(stored, keys)))
 	}
 	for _, p := range plans {
 		errs = append(errs, p.leftError())
@@ -195,7 +200,7 @@ func (c *shareCmd) apply(ctx context.Context, plans []reencryption, question str
 	// Preview every write first, so that one rejected namespace leaves all of them unchanged.
 	for _, p := range plans {
 		for _, batch := range p.batches() {
-			if _, err := c.preview(ctx, writeRequest{ns: p.name, values: batch, ifMatch: &p.version}); err != nil {
+			if _, err := c.preview(ctx, writeRequest{ns: p.name, changes: batch, ifMatch: &p.data.version}); err != nil {
 				return fmt.Errorf("%s: %w", p.name, err)
 			}
 		}
@@ -213,9 +218,8 @@ func (c *shareCmd) apply(ctx context.Context, plans []reencryption, question str
 
 // saveName stores public keys in the address book. Lack of permission is only a warning, because
 // the secrets have already been shared.
-func (c *shareCmd) saveName(ctx context.Context, name string, keys []string) error {
-	list := strings.Join(keys, " ")
-	_, err := c.submit(ctx, writeRequest{ns: namesNamespace, patch: map[string]*string{name: &list}})
+func (c *shareCmd) saveName(ctx context.Context, book addressBook, name string, keys []string) error {
+	_, err := c.submit(ctx, book.write(map[string][]string{name: keys}))
 	if errors.Is(err, errForbidden) {
 		warnf("the name %s was not saved, because your API key cannot write to %s", name, namesNamespace)
 		return nil
@@ -343,7 +347,7 @@ type removal struct {
 	keys       []string // their public keys
 	everywhere bool     // the pattern is *
 	plans      []reencryption
-	names      map[string]*string // the patch for confman.names
+	names      map[string][]string // the public keys that remain under each affected name
 	cancel     []pendingRevert
 	undone     []error // what cannot be done
 
@@ -357,7 +361,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	if strings.ContainsAny(pattern, "@,") { // it would match nothing, as if there were nothing to remove
 		return fmt.Errorf("expected one namespace or a pattern such as 'shop-*', not %q", truncate(pattern, 100))
 	}
-	if strings.Contains(name, "AGE-SECRET-KEY-") {
+	if isKeyAsName(name) {
 		return errPrivateKeyAsName
 	}
 	// Read the reverts first, so that one that fires meanwhile is not missed by both reads.
@@ -414,7 +418,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	if err := c.confirmReencryptions(ctx, m.plans, question); err != nil {
 		return err
 	}
-	return c.apply(ctx, m)
+	return c.apply(ctx, m, r.book)
 }
 
 // keysToRemove returns the public keys that an argument of unshare identifies. A name includes its
@@ -513,23 +517,15 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 
 // planNames removes the public keys from every entry of confman.names, including "always".
 func (m *removal) planNames(r roster) {
-	grants := r.user.Grants
-	if grants == nil { // an older node
-		grants = []grant{r.user.grant}
-	}
-	if !(caller{grants: grants}).canEverywhere(reader) {
+	if !(caller{grants: r.user.Grants}).canEverywhere(reader) {
 		m.undone = append(m.undone, errors.New("your API key cannot read every namespace; ask an unrestricted admin to repeat this"))
 	}
 	m.reportSuspects(namesNamespace+"/"+alwaysRecipient, r.book.publicKeys(alwaysRecipient))
-	m.names = map[string]*string{}
+	m.names = map[string][]string{}
 	for name := range r.book {
 		keys := r.book.publicKeys(name)
-		switch rest := withoutStrings(keys, m.keys); {
-		case len(rest) == len(keys):
-		case len(rest) == 0:
-			m.names[name] = nil
-		default:
-			m.names[name] = new(strings.Join(rest, " "))
+		if rest := withoutStrings(keys, m.keys); len(rest) < len(keys) {
+			m.names[name] = rest
 		}
 	}
 }
@@ -628,7 +624,7 @@ func (m *removal) isReadmittedBy(ns, key string, value *string) bool {
 func isKeyList(ns, key string) bool { return key == recipientsKey || ns == namesNamespace }
 
 // apply carries out a removal. A failure in one namespace does not stop the others.
-func (c *unshareCmd) apply(ctx context.Context, m removal) error {
+func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) error {
 	errs := m.undone
 	for _, revert := range m.cancel {
 		if err := c.cancelRevert(ctx, fmt.Sprint(revert.Revision)); err != nil {
@@ -639,7 +635,7 @@ func (c *unshareCmd) apply(ctx context.Context, m removal) error {
 		errs = append(errs, c.applyReencryption(ctx, p))
 	}
 	if len(m.names) > 0 {
-		if _, err := c.submit(ctx, writeRequest{ns: namesNamespace, patch: m.names}); err != nil {
+		if _, err := c.submit(ctx, book.write(m.names)); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", namesNamespace, err))
 		}
 	}

@@ -35,7 +35,7 @@ var errDeclined = errors.New("nothing was changed")
 func promptYesNo(in io.Reader, question, choices string) (bool, error) {
 	lines := bufio.NewReader(in)
 	for {
-		fmt.Fprintf(safeStderr, "%s %s ", question, choices)
+		fmt.Fprintf(credentialFilter{safeStderr}, "%s %s ", question, choices)
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			fmt.Fprintln(safeStderr)
@@ -170,9 +170,9 @@ func (w safeWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// warnf prints a note or an error to standard error.
+// warnf prints a note or an error to standard error, without any credentials that it quotes.
 func warnf(format string, args ...any) {
-	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
+	fmt.Fprintf(credentialFilter{safeStderr}, "confman: "+format+"\n", args...)
 }
 
 // readSecret prompts for a line with echo turned off. If standard input is not a terminal, it reads
@@ -182,7 +182,7 @@ func readSecret(prompt string) (string, error) {
 		b, err := readInput(os.Stdin, "standard input")
 		return string(b), err
 	}
-	fmt.Fprint(safeStderr, prompt)
+	fmt.Fprint(credentialFilter{safeStderr}, prompt)
 	defer fmt.Fprintln(os.Stderr)
 
 	fd := int(os.Stdin.Fd())

@@ -42,7 +42,40 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 		return c.restore(ctx, c.target, args[1:])
 	}
 	revision := strings.TrimPrefix(args[1], "@") // "confman log" prints revisions as @41
-	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, replace: true, undo: revision}, "")
+	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, undo: revision}, "")
+}
+
+func warnSkipped(keys []string) {
+	for _, key := range keys {
+		warnf("skipping %s, which has been modified since", key)
+	}
+}
+
+// checkSkipped returns the error of an undo that changes nothing because it skips these keys. There
+// is none if they already have the values that it would restore.
+func (c *cli) checkSkipped(ctx context.Context, w writeRequest, keys []string) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	revision, _ := strconv.ParseUint(w.undo, 10, 64) // validated by the server
+	before := reference{w.ns, fmt.Sprint(revision - 1)}
+	current, err := c.readForUpdate(ctx, w.ns, keys...)
+	if err != nil {
+		return err
+	}
+	for _, key := range keys {
+		old, err := c.getEntry(ctx, before, key)
+		if err != nil && !isNotFound(err) && !errors.Is(err, errGone) {
+			return err
+		}
+		e := current.entries[key]
+		isRestored := e.Value == old.Value && e.Type == old.Type || isSameSecret(e.Value, old.Value)
+		if !isRestored || errors.Is(err, errGone) {
+			return fmt.Errorf(`nothing was rolled back; run "confman undo %s %s" to roll back the later changes too`,
+				before, shellJoin(keys))
+		}
+	}
+	return nil
 }
 
 func isRevision(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
@@ -72,22 +105,19 @@ func (c *undoCmd) restore(ctx context.Context, past reference, names []string) e
 	err := c.confirmAndWrite(ctx, w, question)
 	needsOneRevision := c.revert != "" || c.wait > 0
 	if errors.Is(err, errTooLarge) && !needsOneRevision {
-		return c.restoreInBatches(ctx, w, question, err)
+		return c.restoreInBatches(ctx, w, question)
 	}
 	return err
 }
 
 // restoreInBatches performs a restore that is too large for one write. It previews every batch
-// before it changes anything. It returns tooLarge if the server does not support batches.
-func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question string, tooLarge error) error {
+// before it changes anything.
+func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question string) error {
 	var starts []string
 	var version namespaceVersion
 	for start := ""; starts == nil || start != ""; {
 		w.start = &start
 		preview, err := c.preview(ctx, w)
-		if errors.Is(err, errBadRequest) {
-			return tooLarge
-		}
 		if err != nil {
 			return err
 		}
@@ -180,62 +210,45 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if w.from, err = c.resolveReference(ctx, c.from, linearizable); err != nil {
 		return err
 	}
-	if c.missing {
-		if err := c.excludeExisting(ctx, &w); err != nil {
-			return err
-		}
-	}
-	err = c.copy(ctx, w)
-	if c.missing && errors.Is(err, errPrecondition) {
-		return fmt.Errorf("%s was modified concurrently, so nothing was copied; run the command again", w.ns)
-	}
-	return err
-}
-
-// excludeExisting limits a copy to the settings that the target lacks, and makes it conditional, so
-// that it cannot overwrite one that is created in the meantime.
-func (c *copyCmd) excludeExisting(ctx context.Context, w *writeRequest) error {
-	_, version, err := c.getNamespace(ctx, w.ns)
-	if isNotFound(err) {
-		w.ifMatch = &namespaceVersion{}
-		return nil
-	}
+	target, err := c.readForUpdate(ctx, w.ns)
 	if err != nil {
 		return err
 	}
-	var columns []map[string]string // each key is its own value
-	for _, ref := range []reference{w.from, {ns: w.ns}} {
-		keys, err := c.listKeyNames(ctx, ref, linearizable)
-		if err != nil {
+	keys := w.keys
+	if keys == nil || c.missing {
+		if keys, err = c.listKeyNames(ctx, w.from, linearizable); err != nil {
 			return err
 		}
-		column := map[string]string{}
-		for _, key := range keys {
-			column[key] = key
-		}
-		columns = append(columns, column)
 	}
-	w.ifMatch, w.patch = &version, map[string]*string{}
-	for _, row := range alignSettings(columns...) {
+	w.ifRevisions, w.overrides = target.dependencies(keys), map[string]*string{}
+	if c.missing {
+		excludeExisting(&w, keys, target)
+	}
+	return c.copy(ctx, w, target)
+}
+
+// excludeExisting limits a copy to the source's keys that the target lacks. Any new key may be another
+// spelling of one of them, so the copy requires that the whole target is unchanged.
+func excludeExisting(w *writeRequest, keys []string, target namespaceData) {
+	source := map[string]string{} // each key is its own value
+	for _, key := range keys {
+		source[key] = key
+	}
+	w.ifMatch = &target.version
+	for _, row := range alignSettings(source, target.values()) {
 		if !slices.Contains(row.values, nil) {
-			w.patch[*row.values[0]] = nil
+			w.overrides[*row.values[0]] = nil
 		}
 	}
-	return nil
 }
 
 // copy previews and performs a copy whose source is pinned to a revision.
-func (c *copyCmd) copy(ctx context.Context, w writeRequest) error {
+func (c *copyCmd) copy(ctx context.Context, w writeRequest, target namespaceData) error {
 	preview, err := c.preview(ctx, w)
 	if err != nil {
 		return err
 	}
-	current, err := c.readForUpdate(ctx, w.ns)
-	if err != nil {
-		return err
-	}
-	target := current.entries
-	verbatim, err := c.verbatimCopies(ctx, w, target)
+	verbatim, err := c.verbatimCopies(ctx, w, target.entries)
 	if err != nil {
 		return err
 	}
@@ -244,25 +257,27 @@ func (c *copyCmd) copy(ctx context.Context, w writeRequest) error {
 		return err
 	}
 
-	// The server sees nothing to copy in identical ciphertexts, so they need a write of their own.
-	relabel := writeRequest{ns: w.ns, patch: map[string]*string{}}
+	hasSecrets := len(patch) > 0
+	maps.Copy(w.overrides, patch)
+
+	// The previous release sees nothing to copy in identical ciphertexts, so they get a write of their own.
+	var changes []change
 	for _, d := range verbatim {
-		if patch[d.Key] != nil {
-			relabel.patch[d.Key] = patch[d.Key]
+		if secret := patch[d.Key]; secret != nil {
+			changes, w.overrides[d.Key] = append(changes, change{d.Key, secret, "string"}), nil
 		}
 	}
-	hasSecrets := len(patch) > 0
-	if hasSecrets {
-		maps.Copy(patch, w.patch)
-		w.patch = patch
+	relabel := newWrite(w.ns, target, changes)
+	if patch[recipientsKey] != nil || slices.ContainsFunc(preview.Items, isRecipientList) {
+		delete(relabel.ifRevisions, recipientsKey) // the first write changes it
 	}
 	if w.keys != nil && patch[recipientsKey] != nil {
 		w.keys = append(w.keys, recipientsKey)
 	}
-	if len(preview.Items) > 0 || len(relabel.patch) == 0 || patch[recipientsKey] != nil {
+	if len(preview.Items) > 0 || changes == nil || patch[recipientsKey] != nil {
 		err = c.confirmAndWrite(ctx, w, "")
 	}
-	if err == nil && len(relabel.patch) > 0 {
+	if err == nil && changes != nil {
 		err = c.confirmAndWrite(ctx, relabel, "")
 	}
 	if hasSecrets && errors.Is(err, errTooLarge) {
@@ -294,21 +309,18 @@ func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map
 // secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
 // encrypted for the recipients of the target, and nil for a secret that the target already has. It
 // also encrypts plain values that replace a secret.
-func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target map[string]entry) (map[string]*string, error) {
+func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target namespaceData) (map[string]*string, error) {
 	recipients, err := c.recipientsForCopy(ctx, w, changes)
 	if err != nil {
 		return nil, err
 	}
-	visible := newKeySet(maps.Keys(target)).names.keys // by variable name
+	predecessor := predecessors(target)
 
 	patch, plaintexts, types := map[string]*string{}, map[string]string{}, map[string]string{}
 	previous := map[string]entry{} // the secret whose recipients already have access
 	var replaced []string
 	for _, d := range changes {
-		old, exists := target[d.Key]
-		if !exists { // a new key may take the variable name of a secret
-			old = target[visible[envName(d.Key)]]
-		}
+		old := predecessor(d.Key)
 		value, l := d.To.Value, readLabel(d.To.Value)
 		if !isEncrypted(value) && !isEncrypted(old.Value) {
 			continue
@@ -463,7 +475,7 @@ func (c *keepCmd) printReverts(ctx context.Context) error {
 }
 
 // localizeRevertNotes rephrases the server's notes about scheduled reverts with the local time and
-// a command instead of an HTTP request. An older server sends no Temporary, so its notes stay.
+// a command instead of an HTTP request.
 func (r *writeResult) localizeRevertNotes() {
 	for _, t := range r.Temporary {
 		i := slices.Index(r.Notes, t.note())
@@ -574,11 +586,6 @@ func (c *redactCmd) previewKey(ctx context.Context, ns, name string) (key string
 		return "", preview, err
 	}
 	preview, err = c.redactHistory(ctx, ns, key, true)
-	if isNotFound(err) {
-		if _, getErr := c.getEntry(ctx, reference{ns: ns}, key); getErr == nil { // so the route is missing
-			err = errors.New("the server does not support redaction; upgrade every node first")
-		}
-	}
 	return key, preview, err
 }
 

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -88,6 +89,10 @@ type readOptions struct {
 	missingOK bool      // a namespace that does not exist is empty, instead of errNotFound
 	noRetry   bool      // the caller retries on its own schedule; not with preferLinearizable
 	poll      *longPoll // wait for a change, or return errUnchanged
+
+	// names, if set, says that only the keys with the variable names of these are needed. The result
+	// may still hold others.
+	names []string
 }
 
 // A longPoll makes a read wait until the namespace changes.
@@ -105,6 +110,10 @@ var errUnchanged = errors.New("not modified")
 func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readOptions) (d namespaceData, _ error) {
 	for cursor := ""; ; opts.poll = nil {
 		page, version, err := c.readEntryPage(ctx, ref, cursor, opts)
+		if opts.names != nil && errors.Is(err, errBadRequest) { // the previous release cannot select keys
+			cursor, opts.names = "", nil
+			continue
+		}
 		if opts.missingOK && isNotFound(err) {
 			return namespaceData{}, nil
 		}
@@ -135,9 +144,14 @@ func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readO
 	}
 }
 
-// readForUpdate reads the latest state of a namespace, which need not exist, for a write to depend on.
-func (c *apiClient) readForUpdate(ctx context.Context, ns string) (namespaceData, error) {
-	return c.readNamespace(ctx, reference{ns: ns}, readOptions{level: linearizable, missingOK: true})
+// readForUpdate reads the latest state of a namespace, which need not exist, for a write to depend
+// on. With names, it may omit the keys that dependencies does not need for a change to those.
+func (c *apiClient) readForUpdate(ctx context.Context, ns string, names ...string) (namespaceData, error) {
+	opts := readOptions{level: linearizable, missingOK: true}
+	if len(names) > 0 {
+		opts.names = append(slices.Clone(names), recipientsKey)
+	}
+	return c.readNamespace(ctx, reference{ns: ns}, opts)
 }
 
 // readEntryPage reads the page of a namespace that starts at cursor.
@@ -146,6 +160,13 @@ func (c *apiClient) readEntryPage(ctx context.Context, ref reference, cursor str
 ) {
 	req := newGetRequest(configPath(ref), "limit", "10000")
 	req.setParam("cursor", cursor)
+	if len(strings.Join(opts.names, "&variable=")) <= 2000 { // proxies limit the length of a URL
+		for _, name := range opts.names {
+			if name != "" {
+				req.query.Add("variable", envName(name))
+			}
+		}
+	}
 	if poll := opts.poll; poll != nil {
 		req.query.Set("wait", poll.wait.String())
 		req.header.Set("Confman-Running", poll.report.header())
@@ -225,32 +246,16 @@ func (c *apiClient) listNamespaces(ctx context.Context, prefix string, level con
 	return collect(listItems[namespace](ctx, c, req, level))
 }
 
-// listRuleNamespaces returns the readable namespaces whose rules cover any of targets. An older
-// server has to search the whole store, and yields every namespace that holds rules.
+// listRuleNamespaces returns the readable namespaces whose rules cover any of targets.
 func (c *apiClient) listRuleNamespaces(ctx context.Context, targets []string) (names []string, err error) {
 	for _, target := range targets {
 		req := newGetRequest("/api/v1/namespaces", "rules-for", target, "limit", "10000")
 		found, err := collect(listItems[namespace](ctx, c, req, preferLinearizable))
-		if errors.Is(err, errBadRequest) {
-			return c.searchRuleNamespaces(ctx)
-		}
 		if err != nil {
 			return nil, err
 		}
 		for _, n := range found {
 			names = append(names, n.Path)
-		}
-	}
-	return names, nil
-}
-
-func (c *apiClient) searchRuleNamespaces(ctx context.Context) (names []string, err error) {
-	for e, err := range c.searchEntries(ctx, rulesKey, preferLinearizable) {
-		if err != nil {
-			return nil, err
-		}
-		if e.Key == rulesKey {
-			names = append(names, e.Namespace)
 		}
 	}
 	return names, nil
@@ -269,50 +274,100 @@ func (c *apiClient) deleteNamespace(ctx context.Context, ns string) (revision st
 	return resp.header.Get("Confman-Revision"), err
 }
 
-// A writeRequest changes the settings of a namespace in one revision.
+// A writeRequest changes the settings of a namespace in one revision. Unless undo or from is set, it
+// makes exactly the listed changes.
 type writeRequest struct {
 	ns      string
-	replace bool // also delete the keys that the request omits
+	changes []change
 
-	// The new settings. At most one of these is set.
-	file   []byte             // in any format that the server reads
-	values map[string]string  // by key; existing keys keep their types
-	patch  map[string]*string // by key; nil deletes the key, or excludes it from a copy
-	undo   string             // the revision to roll back
-	// typed is a parsed file. It is imported by the rules of planImport: AGE_RECIPIENTS stays, a
-	// secret yields only to a ciphertext, and ancestors and descendants of its keys are deleted.
-	typed map[string]typedValue
+	// Changes that the server derives from the history.
+	undo      string             // the revision to roll back
+	from      reference          // copy or restore from here
+	replace   bool               // with from: also delete the keys that the source lacks
+	keys      []string           // with from: only these keys
+	overrides map[string]*string // with from: other values for some keys; nil excludes a key
+	start     *string            // with from: one batch of a large restore, beginning at this key
 
-	valueType string // with file: the type of all NAME=VALUE lines
+	// A write that depends on a read sets one of these, and fails with errPrecondition if what it
+	// read has changed. ifMatch takes precedence.
+	ifMatch     *namespaceVersion // the whole namespace
+	ifRevisions map[string]uint64 // only these keys; 0 for one that does not exist
 
-	from  reference // copy or restore from here
-	keys  []string  // with from: only these keys
-	start *string   // with from: one batch of a large restore, beginning at this key
-
-	dryRun  bool
-	revert  string            // revert automatically after this duration
-	ifMatch *namespaceVersion // fail with errPrecondition if the namespace has changed
+	dryRun bool
+	revert string // revert automatically after this duration
 }
 
-// deletions returns the patch that deletes keys.
-func deletions(keys []string) map[string]*string {
-	patch := map[string]*string{}
+// newWrite returns the write of changes that were derived from the current state of a namespace.
+func newWrite(ns string, current namespaceData, changes []change) writeRequest {
+	var keys []string
+	for _, ch := range changes {
+		keys = append(keys, ch.Key)
+	}
+	w := writeRequest{ns: ns, changes: changes, ifRevisions: current.dependencies(keys)}
+	if w.isOversized() { // unchanged values are sent only so that the server can report their reverts
+		w.changes = current.withoutUnchanged(changes)
+	}
+	return w
+}
+
+// dependencies returns the revisions that decide how keys are written: those of the keys, of their
+// other spellings, and of the recipient list.
+func (d namespaceData) dependencies(keys []string) map[string]uint64 {
+	revisions, variables := map[string]uint64{recipientsKey: d.entries[recipientsKey].Revision}, map[string]bool{}
 	for _, key := range keys {
-		patch[key] = nil
+		name := envName(key)
+		revisions[key], variables[name] = 0, true
+		if checkKey(name) == nil {
+			revisions[name] = 0
+		}
 	}
-	return patch
+	for key, e := range d.entries {
+		if variables[envName(key)] {
+			revisions[key] = e.Revision
+		}
+	}
+	return revisions
 }
 
-func (w writeRequest) body() ([]byte, error) {
-	switch {
-	case w.values != nil:
-		return importFile{ns: w.ns, isConsulExport: true}.marshalWith(w.values)
-	case w.typed != nil:
-		return marshalTyped(w.typed)
-	case w.patch != nil:
-		return json.Marshal(w.patch)
+// withoutUnchanged returns the changes that have an effect.
+func (d namespaceData) withoutUnchanged(changes []change) []change {
+	return slices.DeleteFunc(slices.Clone(changes), func(ch change) bool {
+		e, exists := d.entries[ch.Key]
+		return ch.Value == nil && !exists || ch.Value != nil && e.Value == *ch.Value && e.Type == ch.Type
+	})
+}
+
+// deletions returns the changes that delete keys.
+func deletions(keys []string) (changes []change) {
+	for _, key := range keys {
+		changes = append(changes, change{Key: key})
 	}
-	return w.file, nil
+	return changes
+}
+
+func (w writeRequest) isBatch() bool { return w.undo == "" && w.from.ns == "" }
+
+// batch returns the body of a batch write.
+func (w writeRequest) batch() ([]byte, error) {
+	fields := map[string]batchChange{}
+	for _, ch := range w.changes {
+		if ch.Type == "string" { // the default
+			ch.Type = ""
+		}
+		fields[ch.Key] = batchChange{Value: ch.Value, Type: ch.Type, Delete: ch.Value == nil}
+	}
+	for key, revision := range w.ifRevisions {
+		field := fields[key]
+		field.IfRevision = &revision
+		fields[key] = field
+	}
+	return json.Marshal(batchWrite{Changes: fields})
+}
+
+// isOversized reports whether a batch exceeds the server's default limit for a request body.
+func (w writeRequest) isOversized() bool {
+	body, _ := w.batch() // sendBatch reports the error
+	return len(body) > defaultMaxBodyBytes
 }
 
 // A writeResult describes what a write changed, or what a dry run would change.
@@ -326,39 +381,159 @@ type writeResult struct {
 	revertsAt time.Time // zero unless a revert is scheduled
 }
 
-func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (writeResult, error) {
-	result, err := c.sendWrite(ctx, w)
-	if errors.Is(err, errBadRequest) && (w.typed != nil || w.valueType != "") {
-		// A leader that rejects even a valid dry run does not know the parameter.
-		probe := writeRequest{ns: w.ns, typed: map[string]typedValue{"probe": {Type: "string"}}, dryRun: true}
-		if _, err := c.sendWrite(ctx, probe); errors.Is(err, errBadRequest) {
-			return result, errors.New("the server is too old for imports and typed values, so nothing was changed; " +
-				"upgrade every node")
-		}
+// writeSettings is how every command changes settings.
+func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result writeResult, err error) {
+	if w.ifMatch != nil {
+		w.ifRevisions = nil
+	}
+	switch {
+	case !w.isBatch():
+		result, err = c.withETag(ctx, w, c.sendHistoryWrite)
+	case w.isOversized():
+		result, err = c.withETag(ctx, w, c.sendBatch)
+	default:
+		result, err = c.sendBatch(ctx, w)
+	}
+	if w.isBatch() && isNotFound(err) { // the server or its leader is of the previous release
+		result, err = c.withETag(ctx, w, c.sendAsPatch)
+	}
+	if errors.Is(err, errPrecondition) {
+		err = conflictError(w.ns)
 	}
 	return result, err
 }
 
-func (c *apiClient) sendWrite(ctx context.Context, w writeRequest) (result writeResult, err error) {
+// conflictError is the errPrecondition of a write to subject.
+func conflictError(subject string) error {
+	return &apiError{
+		status:  http.StatusPreconditionFailed,
+		message: subject + " was modified concurrently, so this change was not applied; run the command again",
+	}
+}
+
+// withETag calls send for a request that cannot carry ifRevisions. It checks them here, and sends the
+// namespace's ETag in their place, again if only other keys have changed meanwhile.
+func (c *apiClient) withETag(ctx context.Context, w writeRequest, send func(context.Context, writeRequest) (writeResult, error)) (
+	result writeResult, err error,
+) {
+	revisions := w.ifRevisions
+	if revisions == nil {
+		return send(ctx, w)
+	}
+	isUnrelated := false
+	policy := conflictRetryPolicy(w.ns)
+	policy.retryable = func(err error) bool { return isUnrelated && errors.Is(err, errPrecondition) }
+	err = policy.do(ctx, func() error {
+		current, err := c.readForUpdate(ctx, w.ns, slices.Collect(maps.Keys(revisions))...)
+		if err != nil {
+			return err
+		}
+		for key, revision := range revisions {
+			if isUnrelated = current.entries[key].Revision == revision; !isUnrelated {
+				return errPrecondition
+			}
+		}
+		w.ifMatch, w.ifRevisions = &current.version, nil
+		result, err = send(ctx, w)
+		return err
+	})
+	return result, err
+}
+
+// conflictRetryPolicy returns the policy for a read and a write that a concurrent write can separate.
+func conflictRetryPolicy(ns string) retryPolicy {
+	policy := electionRetryPolicy(func(err error) bool { return errors.Is(err, errPrecondition) })
+	policy.pause = 10 * time.Millisecond
+	policy.warn = func(error) { warnf("%s keeps changing; retrying for up to %v", ns, policy.limit) }
+	return policy
+}
+
+func (c *apiClient) sendBatch(ctx context.Context, w writeRequest) (_ writeResult, err error) {
+	req := newRequest(http.MethodPost, "/api/v1/batch/"+url.PathEscape(w.ns))
+	req.header.Set("Content-Type", "application/json")
+	if req.body, err = w.batch(); err != nil {
+		return writeResult{}, err
+	}
+	return c.sendWrite(ctx, w, req)
+}
+
+// sendHistoryWrite sends an undo, a copy or a restore.
+func (c *apiClient) sendHistoryWrite(ctx context.Context, w writeRequest) (_ writeResult, err error) {
 	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}))
-	if w.replace {
+	if w.replace || w.undo != "" {
 		req.method = http.MethodPut
 	}
-	if req.body, err = w.body(); err != nil {
-		return result, err
-	}
-	req.setFlag("raw", w.file != nil || w.values != nil || w.typed != nil)
-	if w.typed != nil {
-		req.query.Set("format", string(formatTyped))
-	}
-	req.setParam("type", w.valueType)
-	req.setFlag("dry-run", w.dryRun)
 	req.setParam("undo", w.undo)
 	req.setParam("from", w.from.String())
 	req.query["key"] = w.keys
 	if w.start != nil {
 		req.query.Set("start", *w.start)
 	}
+	if len(w.overrides) > 0 {
+		if req.body, err = json.Marshal(w.overrides); err != nil {
+			return writeResult{}, err
+		}
+	}
+	return c.sendWrite(ctx, w, req)
+}
+
+// sendAsPatch sends a batch to a server without the batch route, as a JSON merge patch.
+func (c *apiClient) sendAsPatch(ctx context.Context, w writeRequest) (writeResult, error) {
+	var fields []string
+	for _, ch := range w.changes {
+		value := jsontext.Value("null")
+		if ch.Value != nil {
+			value = jsonValue(&entry{Value: *ch.Value, Type: ch.Type})
+			if inferType(value.Kind()) != ch.Type {
+				return c.sendAsImport(ctx, w)
+			}
+		}
+		name, _ := json.Marshal(ch.Key) // sendBatch has reported invalid UTF-8
+		fields = append(fields, string(name)+":"+string(value))
+	}
+	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}))
+	req.body = []byte("{" + strings.Join(fields, ",") + "}") // json.Marshal would reformat JSON values
+	return c.sendWrite(ctx, w, req)
+}
+
+// sendAsImport is sendAsPatch for types that JSON cannot express. An import has rules of its own, so
+// a dry run must show that it makes the same changes.
+func (c *apiClient) sendAsImport(ctx context.Context, w writeRequest) (writeResult, error) {
+	current, err := c.readForUpdate(ctx, w.ns)
+	if err != nil {
+		return writeResult{}, err
+	}
+	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}), "raw", "", "format", string(formatTyped))
+	values := map[string]typedValue{}
+	if slices.ContainsFunc(w.changes, func(ch change) bool { return ch.Value == nil }) {
+		req.method, values = http.MethodPut, current.typedValues()
+	}
+	for _, ch := range w.changes {
+		if delete(values, ch.Key); ch.Value != nil {
+			values[ch.Key] = typedValue{*ch.Value, ch.Type}
+		}
+	}
+	if req.body, err = marshalTyped(values); err != nil {
+		return writeResult{}, err
+	}
+
+	w.ifMatch = cmp.Or(w.ifMatch, &current.version)
+	preview, err := c.sendWrite(ctx, writeRequest{ifMatch: w.ifMatch, dryRun: true}, req)
+	if err != nil {
+		return preview, err
+	}
+	changes := current.withoutUnchanged(w.changes)
+	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	if !slices.EqualFunc(changes, preview.Items, func(ch change, d difference) bool { return ch.Key == d.Key }) {
+		return writeResult{}, errors.New("the server cannot make these changes in one write; upgrade every node")
+	}
+	return c.sendWrite(ctx, w, req)
+}
+
+// sendWrite sends req with the options of w.
+func (c *apiClient) sendWrite(ctx context.Context, w writeRequest, req apiRequest) (writeResult, error) {
+	req.query = maps.Clone(req.query)
+	req.setFlag("dry-run", w.dryRun)
 	if !w.dryRun {
 		req.setParam("revert", w.revert)
 	}
@@ -371,9 +546,16 @@ func (c *apiClient) sendWrite(ctx context.Context, w writeRequest) (result write
 	}
 
 	resp, err := c.mutate(ctx, req)
-	result, err = decodeResponse[writeResult](resp, err)
+	result, err := decodeResponse[writeResult](resp, err)
 	result.version = parseNamespaceVersion(resp.header)
-	result.revertsAt, _ = time.Parse(time.RFC3339, resp.header.Get("Confman-Reverts-At"))
+	revertsAt := resp.header.Get("Confman-Reverts-At")
+	if revertsAt == "" && req.query.Has("revert") && result.Changed > 0 { // the response may have been lost
+		reverts, _ := c.listPendingReverts(ctx) // the write has succeeded regardless
+		if i := slices.IndexFunc(reverts, func(r pendingRevert) bool { return r.Revision == result.Revision }); i >= 0 {
+			revertsAt = reverts[i].RevertsAt
+		}
+	}
+	result.revertsAt, _ = time.Parse(time.RFC3339, revertsAt)
 	return result, err
 }
 
@@ -413,7 +595,7 @@ func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uin
 type auditQuery struct {
 	ns, key      string
 	since, until string // see parseWhen
-	author       string // only for listEvents; an older server ignores it
+	author       string // only for listEvents
 	pageSize     string // empty for the server's default
 }
 
@@ -429,20 +611,9 @@ func (q auditQuery) request() apiRequest {
 // listEvents iterates over the audit log, newest first. T is event, or jsontext.Value for the exact
 // text.
 func listEvents[T any](ctx context.Context, c *apiClient, filter auditQuery) iter.Seq2[T, error] {
-	return func(yield func(T, error) bool) {
-		req := filter.request()
-		req.setParam("by", filter.author)
-		for item, err := range listItems[T](ctx, c, req, preferLinearizable) {
-			if errors.Is(err, errBadRequest) && req.query.Has("by") {
-				req.query.Del("by") // req still has the cursor, if the client has just failed over
-				listItems[T](ctx, c, req, preferLinearizable)(yield)
-				return
-			}
-			if !yield(item, err) {
-				return
-			}
-		}
-	}
+	req := filter.request()
+	req.setParam("by", filter.author)
+	return listItems[T](ctx, c, req, preferLinearizable)
 }
 
 // An auditStream is an open stream of server-sent events.
@@ -479,31 +650,49 @@ func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyInfo, error) {
 	return collect(listItems[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable))
 }
 
-// getAPIKeyFields returns the editable fields of an API key, or nil if the cluster stores no such
-// key. They are untyped so that an update preserves the fields that a newer server has added.
-func (c *apiClient) getAPIKeyFields(ctx context.Context, name string) (map[string]any, error) {
-	for fields, err := range listItems[map[string]any](ctx, c, newGetRequest("/api/v1/keys"), linearizable) {
+// getAPIKeyFields returns the editable fields of an API key and their ETag, or nil if the cluster
+// stores no such key. They are untyped so that an update preserves those that a newer server has added.
+func (c *apiClient) getAPIKeyFields(ctx context.Context, name string) (_ map[string]any, etag string, _ error) {
+	req := newGetRequest("/api/v1/keys")
+	req.header.Set(headerInclude, "etag")
+	for fields, err := range listItems[map[string]any](ctx, c, req, linearizable) {
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
 		if fields["name"] == name && fields["source"] != "file" {
-			delete(fields, "name")
-			delete(fields, "source")
-			delete(fields, "lastUsed")
-			return fields, nil
+			etag, _ = fields["etag"].(string)
+			for _, readOnly := range []string{"name", "source", "lastUsed", "etag"} {
+				delete(fields, readOnly)
+			}
+			return fields, etag, nil
 		}
 	}
-	return nil, nil
+	return nil, "", nil
 }
 
-// putAPIKey creates or updates an API key. With mustBeNew it fails if the name is taken.
-func (c *apiClient) putAPIKey(ctx context.Context, name string, fields map[string]any, mustBeNew bool) (key issuedKey, err error) {
+// addAPIKey creates an API key. It fails if the name is taken.
+func (c *apiClient) addAPIKey(ctx context.Context, name string, fields map[string]any) (issuedKey, error) {
+	return c.putAPIKey(ctx, name, fields, "If-None-Match", "*")
+}
+
+// updateAPIKey replaces the fields of an API key that still has the ETag. The previous release has
+// no such ETags, and can only check that the API key still exists.
+func (c *apiClient) updateAPIKey(ctx context.Context, name string, fields map[string]any, etag string) (issuedKey, error) {
+	key, err := c.putAPIKey(ctx, name, fields, "If-Match", cmp.Or(etag, "*"))
+	if failed, ok := errors.AsType[*apiError](err); ok && errors.Is(err, errPrecondition) {
+		if etag != "" && failed.code != codeAPIKeyChanged { // a follower sent the ETag, but its leader has none
+			return c.updateAPIKey(ctx, name, fields, "")
+		}
+		err = conflictError("API key " + name)
+	}
+	return key, err
+}
+
+func (c *apiClient) putAPIKey(ctx context.Context, name string, fields map[string]any, condition, etag string) (key issuedKey, err error) {
 	req := newRequest(http.MethodPut, apiKeyPath(name))
+	req.header.Set(condition, etag)
 	if req.body, err = json.Marshal(fields); err != nil {
 		return key, err
-	}
-	if mustBeNew {
-		req.header.Set("If-None-Match", "*")
 	}
 	return decodeResponse[issuedKey](c.mutate(ctx, req))
 }
@@ -519,12 +708,39 @@ func (c *apiClient) deleteAPIKey(ctx context.Context, name string) error {
 }
 
 func (c *apiClient) whoami(ctx context.Context) (identity, error) {
-	return decodeResponse[identity](c.do(ctx, newGetRequest("/api/v1/whoami")))
+	id, err := decodeResponse[identity](c.do(ctx, newGetRequest("/api/v1/whoami")))
+	if id.Role != "" && id.Grants == nil {
+		return id, errOldServer
+	}
+	return id, err
+}
+
+var errOldServer = errors.New("the server is too old for this version of confman; upgrade every node")
+
+// explainOldServer adds errOldServer to an error if the server predates the oldest supported release.
+// Such a server rejects the routes and parameters that it does not know.
+func (c *apiClient) explainOldServer(ctx context.Context, err error) error {
+	_, responded := errors.AsType[*apiError](err)
+	mayBeUnknown := errors.Is(err, errBadRequest) || isNotFound(err) || errors.Is(err, errMethodNotAllowed) || errors.Is(err, errGone)
+	if !responded || !mayBeUnknown {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	probe := newGetRequest("/api/v1/namespaces", "rules-for", "probe", "limit", "1") // that release added the parameter
+	if _, probeErr := c.do(ctx, probe.withConsistency(allowStale)); errors.Is(probeErr, errBadRequest) {
+		return fmt.Errorf("%w (it responded: %v)", errOldServer, err)
+	}
+	return err
 }
 
 // getCluster returns the members and their status as one node sees them, even without a quorum.
 func (c *apiClient) getCluster(ctx context.Context) (clusterStatus, error) {
-	return decodeResponse[clusterStatus](c.do(ctx, newGetRequest("/api/v1/cluster")))
+	status, err := decodeResponse[clusterStatus](c.do(ctx, newGetRequest("/api/v1/cluster")))
+	if slices.ContainsFunc(status.Nodes, func(n nodeRow) bool { return n.Problems == nil }) {
+		return status, errOldServer // every node would seem healthy
+	}
+	return status, err
 }
 
 // putNode adds a node, or changes its address or whether it votes. force skips the quorum check.
@@ -589,10 +805,7 @@ func (c *apiClient) signOut(ctx context.Context) error {
 	if errors.Is(err, errUnauthorized) {
 		return nil
 	}
-	if errors.Is(err, errMethodNotAllowed) {
-		return errors.New("the server does not support signing out")
-	}
-	return err
+	return c.explainOldServer(ctx, err)
 }
 
 // A listPage is one page of a list.

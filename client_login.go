@@ -281,10 +281,10 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 		return spec, usageErrorf("missing server address; " + example)
 	}
 	for _, address := range addresses {
-		if strings.HasPrefix(address, "cm_") {
-			return spec, usageErrorf("expected a server address, not an API key; " + example)
-		}
 		base, fragment, _ := strings.Cut(address, "#")
+		if strings.HasPrefix(address, "cm_") || hasCredential(base) { // a DNS query would disclose it
+			return spec, usageErrorf("expected a server address, not an API key or a private key; " + example)
+		}
 		if rest, ok := strings.CutPrefix(fragment, "key="); ok {
 			key, ca, hasCA := strings.Cut(rest, "/ca=")
 			partialCA := hasCA && len(ca) != hex.EncodedLen(sha256.Size)
@@ -570,6 +570,10 @@ func (c credentials) currentKey() (string, error) {
 // place; Kubernetes does so hourly.
 func readAPIKeyFile(name string) (string, error) {
 	text, err := readInputFile(name)
+	if e, ok := errors.AsType[*os.PathError](err); ok && !errors.Is(err, os.ErrPermission) {
+		// Do not echo the name. It may be an API key from the configuration, which can have any form.
+		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w; set it to a path, or set CONFMAN_KEY to the API key", e.Err)
+	}
 	if err != nil {
 		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
 	}

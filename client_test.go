@@ -13,6 +13,7 @@ import (
 	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -75,7 +76,7 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 		var writes atomic.Int32
 		proxy := newNodeProxy(t, n)
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.Method != http.MethodPatch || r.URL.Query().Has("dry-run") || writes.Add(1) > 1 {
+			if !isMutatingRequest(r.Method, r.URL.Query()) || writes.Add(1) > 1 {
 				proxy.ServeHTTP(w, r)
 				return
 			}
@@ -89,11 +90,14 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 			w.WriteHeader(tt.status)
 		}))
 		s, ns := newShell(t, adminKey, &node{url: srv.URL}), "client-unknown-"+name
-		code, out, stderr := s.run("", "set", ns, "a=b", "-m", "why")
+		code, out, stderr := s.run("", "set", ns, "a=b", "-m", "why", "-revert", "1h")
 		srv.Close()
 		want := map[bool]int32{true: 1, false: 2}[tt.applied]
 		if code != 0 || !strings.HasPrefix(out, "1 changed, revision ") || writes.Load() != want || !strings.Contains(stderr, "outcome unknown") {
 			t.Errorf("got exit code %d after %d writes, %q, %q; want 0 after %d", code, writes.Load(), out, stderr, want)
+		}
+		if !strings.Contains(stderr, "reverts at") {
+			t.Errorf("got %q, want the time of the revert", stderr)
 		}
 		if events := n.auditLog(t, ns); len(events) != 1 || events[0].Comment != "why" {
 			t.Errorf("got audit events %+v, want one with the comment", events)
@@ -138,6 +142,87 @@ func TestNoResendAfterTimeout(t *testing.T) {
 				t.Errorf("%s: got %v after %d writes, want an error after %d", tt.name, err, writes, tt.wantWrites)
 			}
 		})
+	}
+}
+
+// TestLostResponseHasETag checks that the next batch of a command can build on a write whose
+// response was lost.
+func TestLostResponseHasETag(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "client-lost-etag"
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		proxy.ServeHTTP(httptest.NewRecorder(), r)
+		w.Header().Set("Retry-After", "1")
+		w.WriteHeader(http.StatusBadGateway)
+	})
+	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{url}, http: http.DefaultClient}
+	result, err := c.writeSettings(t.Context(), writeRequest{ns: ns, changes: []change{{"A", new("1"), "string"}}})
+	if current, _ := c.readForUpdate(t.Context(), ns); err != nil || !result.version.exists() || result.version.etag != current.version.etag {
+		t.Errorf("got the ETag %s (%v), want %s", result.version.etag, err, current.version.etag)
+	}
+}
+
+// TestRejectedKeyIgnoresCache checks that the cache stands in only for a server that is unreachable.
+func TestRejectedKeyIgnoresCache(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "client-rejected"
+	n.put(t, ns, "A", "1")
+	var status atomic.Int32
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if status.Load() == 0 {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Confman-Node", "node1")
+		w.WriteHeader(int(status.Load()))
+	})
+	s := newShell(t, adminKey, &node{url: url})
+	s.mustRun("run", "-once", ns, "--", "true")
+	if cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"-*")); cached == nil {
+		t.Fatal("nothing was cached")
+	}
+	for _, rejection := range []int32{http.StatusUnauthorized, http.StatusForbidden} {
+		status.Store(rejection)
+		s.mustFail(1, fmt.Sprint(rejection), "run", "-once", ns, "--", "echo", "started")
+	}
+}
+
+// TestOldServer checks that commands ask for an upgrade if the server lacks a route, a parameter or
+// a field, and only then.
+func TestOldServer(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "client-old"
+	n.put(t, ns, "A", "1")
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		switch q := r.URL.Query(); {
+		case q.Has("rules-for"), q.Has("by"), q.Has("format"), q.Has("variable"):
+			r.URL.RawQuery += "&unknown"
+		case strings.Contains(r.URL.Path, "/batch/"), strings.Contains(r.URL.Path, "/redact/"):
+			r.URL.Path = "/api/v1/unknown"
+		case r.URL.Path == "/api/v1/cluster":
+			w.Header().Set("Confman-Node", "node1")
+			fmt.Fprint(w, `{"nodes":[{"id":"node1","role":"unreachable"}]}`)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	})
+	s := newShell(t, adminKey, &node{url: url})
+	s.writeText(ns+".env", "A=2\n")
+	for _, line := range []string{"status", "log -by ana", "redact -y NS A", "set NS -type json A=2", "apply -y NS.env"} {
+		code, _, stderr := s.run("", strings.Fields(strings.ReplaceAll(line, "NS", ns))...)
+		if code != 1 || strings.Count(stderr, "upgrade") != 1 {
+			t.Errorf("%s: got exit code %d and %q, want advice to upgrade", line, code, stderr)
+		}
+	}
+	if _, _, stderr := newShell(t, adminKey, n).run("", "get", ns, "B"); strings.Contains(stderr, "upgrade") {
+		t.Errorf("got %q from a current server", stderr)
 	}
 }
 
@@ -253,7 +338,11 @@ func TestClientProxiedETags(t *testing.T) {
 			}
 			return nil
 		}
-		url, requests := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		var requests atomic.Int32
+		url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Get("wait") != "1ms" { // otherwise it reports a change of state
+				requests.Add(1)
+			}
 			if format == `"%s"` { // this proxy defeats long polls
 				r.Header.Del("If-None-Match")
 			}
@@ -345,4 +434,23 @@ func serveSlowly(r *http.Request) (*http.Response, error) {
 	}()
 	header := http.Header{"Confman-Node": {"node1"}, "Etag": {`"1"`}}
 	return &http.Response{StatusCode: http.StatusOK, Header: header, Body: body, Request: r}, nil
+}
+
+func TestHideCredentials(t *testing.T) {
+	const configured, jwt = "a-secret-of-any-form", "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJjaSJ9.secret"
+	t.Setenv("CONFMAN_KEY", configured)
+	const pem = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEE+secret/\nsecret==\n-----END EC PRIVATE KEY-----"
+	key := "AGE-SECRET-KEY-1SECRETSECRETSECRET"
+	for _, text := range []string{
+		pem, fmt.Sprintf("%q", pem), truncate(pem, 50), key, strings.ToLower(key), "https://a/#key=" + generateAPIKey() + "secret",
+		configured, jwt,
+	} {
+		got := hideCredentials("open " + text + "; check the path\n")
+		if strings.Contains(strings.ToLower(got), "secret") || !strings.HasSuffix(got, "; check the path\n") {
+			t.Errorf("%q: got %q", text, got)
+		}
+	}
+	if _, err := parseServerSpec(key); err == nil {
+		t.Error("a private key was accepted as a host name")
+	}
 }

@@ -189,7 +189,9 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 		if len(events) > 0 {
 			c.warnIfAmbiguous()
 			revision := events[len(events)-1].Revision
-			resp.header = http.Header{"Confman-Revision": {strconv.FormatUint(revision, 10)}}
+			resp.header = http.Header{}
+			resp.header.Set("Confman-Revision", fmt.Sprint(revision))
+			resp.header.Set("ETag", fmt.Sprintf(`"%d"`, revision)) // of the namespace, right after the write
 			resp.body = fmt.Appendf(nil, `{"revision":%d,"changed":%d}`, revision, len(events))
 			return resp, nil
 		}
@@ -218,7 +220,7 @@ func (c *apiClient) changeCluster(ctx context.Context, req apiRequest) (apiRespo
 // eventsForWrite returns the audit events that a write has caused.
 func (c *apiClient) eventsForWrite(ctx context.Context, write apiRequest) ([]event, error) {
 	path := auditPath("") // API keys belong to no namespace
-	for _, prefix := range []string{"/api/v1/config/", "/api/v1/namespaces/"} {
+	for _, prefix := range []string{"/api/v1/batch/", "/api/v1/config/", "/api/v1/namespaces/"} {
 		if ns, ok := strings.CutPrefix(write.path, prefix); ok {
 			path += "/" + ns
 		}
@@ -485,6 +487,7 @@ func isMutatingRequest(method string, query url.Values) bool {
 // An apiError is an error response, or a write whose response was lost.
 type apiError struct {
 	status         int
+	code           stableCode // identifies some causes; see problemDocument
 	message        string
 	outcomeUnknown bool          // the write may have been applied anyway
 	timedOut       bool          // the request may still be in flight
@@ -498,12 +501,11 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 	if json.Unmarshal(body, &p) != nil || p.Detail == "" {
 		p.Detail = base + " returned " + resp.Status + proxyHint(resp.Request)
 	}
-	if p.TrimmedThrough == 0 {
-		// Older servers report the revision only in the detail. Other text leaves the field zero.
-		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
-	}
 
-	e := &apiError{status: resp.StatusCode, message: p.Detail, settleTime: defaultSettleTime, trimmedThrough: p.TrimmedThrough}
+	e := &apiError{
+		status: resp.StatusCode, code: p.Code, message: p.Detail,
+		settleTime: defaultSettleTime, trimmedThrough: p.TrimmedThrough,
+	}
 	if e.status == http.StatusNotFound {
 		e.message += notFoundHint(resp.Request.URL)
 	}

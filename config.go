@@ -325,9 +325,9 @@ func (c *config) newLogger() *slog.Logger {
 	if os.Getenv("CONFMAN_DEBUG") != "" {
 		opts.Level = slog.LevelDebug
 	}
-	var h slog.Handler = slog.NewTextHandler(os.Stderr, opts)
+	var h slog.Handler = slog.NewTextHandler(credentialFilter{os.Stderr}, opts)
 	if c.flags.logFormat == "json" {
-		h = slog.NewJSONHandler(os.Stderr, opts)
+		h = slog.NewJSONHandler(credentialFilter{os.Stderr}, opts)
 	}
 	return slog.New(h).With("node", c.Cluster.NodeId)
 }

@@ -1060,17 +1060,12 @@ func TestFrozenTrimmed(t *testing.T) {
 		}
 	}
 
-	for name, body := range map[string]string{
-		"field only":   `{"detail":"other text"` + field + `}`,
-		"older server": strings.Replace(body, field, "", 1),
-	} {
-		resp := &http.Response{
-			StatusCode: http.StatusGone,
-			Body:       io.NopCloser(strings.NewReader(body)),
-			Request:    httptest.NewRequest("GET", "/", nil),
-		}
-		if got := parseAPIError(resp, "").trimmedThrough; got != 2 {
-			t.Errorf("%s: the client read revision %d, want 2", name, got)
-		}
+	resp := &http.Response{
+		StatusCode: http.StatusGone,
+		Body:       io.NopCloser(strings.NewReader(body)),
+		Request:    httptest.NewRequest("GET", "/", nil),
+	}
+	if got := parseAPIError(resp, "").trimmedThrough; got != 2 {
+		t.Errorf("the client read revision %d, want 2", got)
 	}
 }

@@ -59,6 +59,7 @@ type parsedFile struct {
 	format fileFormat
 	values map[string]typedValue // by key, or in formatEnv by name; without a type, one is inherited
 	notes  []string
+	keys   map[string]string // set by resolve: the key that each name refers to
 
 	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites secrets
 	// and recipients, displaces no other keys, and can delete some.
@@ -124,7 +125,7 @@ func (flat importFile) parsed() (parsedFile, error) {
 // variable name of a stored key refers to that key. A key keeps its type if the file gives none.
 func (f parsedFile) resolve(stored map[string]typedValue) (parsedFile, error) {
 	out := f
-	out.values, out.notes = map[string]typedValue{}, slices.Clone(f.notes)
+	out.values, out.keys, out.notes = map[string]typedValue{}, map[string]string{}, slices.Clone(f.notes)
 	var keys keySet
 	if f.format == formatEnv {
 		keys = newKeySet(maps.Keys(stored))
@@ -138,6 +139,7 @@ func (f parsedFile) resolve(stored map[string]typedValue) (parsedFile, error) {
 				return out, errConflict.quotef("%v", err)
 			}
 		}
+		out.keys[name] = key
 		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
 			return out, duplicateNameError(other, name, key)
 		} else if ok {

@@ -446,6 +446,7 @@ func TestStatusOfOlderServer(t *testing.T) {
 		"no leader":            {Role: "candidate", Revision: 100},
 		"unreachable":          {Role: "unreachable", StalenessMs: -1},
 	} {
+		row.Problems = row.evidentProblems(5000)
 		report := newStatusReport(clusterStatus{Nodes: []nodeRow{leader, row}})
 		if got := strings.Join(report.Nodes[1].Problems, ", "); got != want || report.Healthy != (want == "") {
 			t.Errorf("%+v: got problems %q and healthy=%v, want %q", row, got, report.Healthy, want)

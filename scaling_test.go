@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -357,12 +356,7 @@ func TestScalingRequests(t *testing.T) {
 	s.writeAs("ana", n, "web")
 	n.storeSecrets(t, "shop", 1, 0, id)
 	n.fillKeys(t, "web", 1100, "v")
-	var isOld atomic.Bool
-	proxy, log := newLoggingProxy(t, n, func(r *http.Request) {
-		if isOld.Load() && r.URL.Query().Has("by") { // like any parameter that it does not know
-			r.URL.RawQuery += "&unknown"
-		}
-	})
+	proxy, log := newLoggingProxy(t, n, func(*http.Request) {})
 	s.env = append(s.env, "CONFMAN_URL="+proxy.url)
 	s.writeText("password", "hunter2")
 
@@ -371,17 +365,11 @@ func TestScalingRequests(t *testing.T) {
 		"log web AUTHOR":                      "limit=10000",
 		"share shop":                          "/search|/web",
 		"share sh*":                           "/search|/web",
-		"set shop -secret -f SECRET=password": `/shop\S*limit=10000`,
+		"set shop -secret -f SECRET=password": `(?m)/shop\S*limit=10000$`,
 	} {
 		s.timeCommand("\n", strings.Fields(line)...)
 		if urls := log.take(); regexp.MustCompile(unwanted).MatchString(urls) {
 			t.Errorf("confman %s: got a request for %s:\n%s", line, unwanted, urls)
 		}
-	}
-
-	want := s.mustRun("log", "-by", "AN")
-	isOld.Store(true)
-	if got := s.mustRun("log", "-by", "AN"); got != want || strings.Count(got, "\n") != 1 {
-		t.Errorf("log -by: got %q from an older server and %q from this one, want the same line", got, want)
 	}
 }

@@ -187,6 +187,37 @@ func parseIdentityFile(path string) (identities []age.Identity, err error) {
 	return identities, nil
 }
 
+// credentialPattern matches an age or PEM private key, a generated API key and a JWT, even if a
+// message has truncated or quoted them.
+var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY|PLUGIN)-[\w-]{8,})|\bcm_[\w-]{20,}|cm_[\w-]{43,}|eyJ[\w-]{10,}\.[\w.-]{10,}|` +
+	`-*BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?s:.*?END [A-Z0-9 ]*PRIVATE KEY-*|[\w+/=\\\s:]*[\w+/=])`)
+
+// hideCredentials replaces the private keys and API keys in a message. A user can paste one into any
+// argument, flag or variable, and errors quote those.
+func hideCredentials(text string) string {
+	if key := os.Getenv("CONFMAN_KEY"); len(key) >= 16 { // one from the configuration can have any form
+		text = strings.ReplaceAll(text, key, "(hidden key)")
+	}
+	return credentialPattern.ReplaceAllStringFunc(text, func(match string) string {
+		if strings.HasPrefix(match, "cm_") && match == strings.ToLower(match) { // a name such as cm_db_pool
+			return match
+		}
+		return "(hidden key)"
+	})
+}
+
+func hasCredential(text string) bool { return hideCredentials(text) != text }
+
+// A credentialFilter applies hideCredentials to each write, which must be a whole message.
+type credentialFilter struct{ w io.Writer }
+
+func (f credentialFilter) Write(b []byte) (int, error) {
+	if _, err := io.WriteString(f.w, hideCredentials(string(b))); err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
+
 // pipedIdentities caches private key files that can be read only once, such as a shell's <(...).
 var pipedIdentities sync.Map
 
@@ -207,7 +238,11 @@ func readIdentityFile(path string) ([]byte, error) {
 
 // identityFiles returns the paths of the user's private key files.
 func identityFiles() ([]string, error) {
-	if paths := filepath.SplitList(os.Getenv("CONFMAN_AGE_KEY_FILE")); len(paths) > 0 {
+	list := os.Getenv("CONFMAN_AGE_KEY_FILE")
+	if hasCredential(list) { // it must not become the name of a new file either
+		return nil, errors.New("CONFMAN_AGE_KEY_FILE holds a key instead of a path; save the private key in a file")
+	}
+	if paths := filepath.SplitList(list); len(paths) > 0 {
 		return paths, nil
 	}
 	// systemd provides this file to a service with LoadCredential=age.key:FILE.
