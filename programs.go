@@ -2,7 +2,7 @@
 //
 // Each long poll carries a report in the Confman-Running header. The node that serves the poll
 // keeps it in memory, so listing the reports queries every node. Any reader can send a report, so
-// nothing else may depend on one.
+// nothing on the server may depend on one, and "run -rolling" heeds only its own principal's.
 
 package main
 

@@ -287,7 +287,7 @@ func TestWaitUnreadNode(t *testing.T) {
 	}
 
 	down.start()
-	s.mustRun("set", ns, "LEVEL=3", "-wait", "5m")
+	s.okWithStderr("no application reported", "", "set", ns, "LEVEL=3", "-wait", "5m")
 }
 
 // TestIgnoreDeadNodes checks when -wait stops counting a node that cannot list its programs.

@@ -4,11 +4,14 @@ package main
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -248,4 +251,63 @@ func TestRunRolling(t *testing.T) {
 	waitForPair("failed: " + reasonWasFailing + "; -probe failed: exit status 1, running.")
 	pair[0].checkNotes("1", "sick", "1", "2")
 	pair[1].checkNotes("1", "2")
+}
+
+// TestRunRollingNeedsList checks that an instance takes no change while it cannot list its group,
+// not even one that arrives while it is restarting for another.
+func TestRunRollingNeedsList(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rolling-unlisted"
+	n.put(t, ns, "LEVEL", "1")
+	var isBroken atomic.Bool
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case isBroken.Load() && strings.HasSuffix(r.URL.Path, "/programs"):
+			http.NotFound(w, r)
+		case strings.HasSuffix(r.URL.Path, "/programs"): // another principal runs the application too
+			other := runningProgram{programReport{ID: groupPrefix("sh", references{{ns: ns}}) + "0", State: stateFailed, Seen: 1 << 40}, "srv2"}
+			resp, err := doWith(redirectingClient, "GET", n.url+r.URL.Path, adminKey, "")
+			if item, _ := json.Marshal(other); err == nil {
+				w.Header().Set("Confman-Node", n.id)
+				fmt.Fprint(w, strings.Replace(string(resp.body), `"items":[{`, `"items":[`+string(item)+",{", 1))
+			}
+		default:
+			proxy.ServeHTTP(w, r)
+		}
+	})
+	const child = `trap 'echo exiting >>notes; until [ -e exit ]; do sleep 0.1; done; exit' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`
+	svc := newShell(t, adminKey, &node{url: url}).startService("-rolling", "-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", child)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	svc.waitForNote("exiting")
+	svc.waitForStderr("API key of srv2 form a separate group")
+
+	isBroken.Store(true)
+	n.put(t, ns, "LEVEL", "3")
+	svc.waitForStderr("cannot list the instances")
+	writeFile(t, svc.cmd.Dir+"/exit", "")
+	newShell(t, adminKey, n).waitForPrograms(ns, "waiting: cannot list the instances")
+	svc.checkNotes("1", "exiting", "2")
+	isBroken.Store(false)
+	svc.waitForNote("3")
+}
+
+// TestPendingChange checks which layers count as changed, and which changes as a return.
+func TestPendingChange(t *testing.T) {
+	t.Parallel()
+	at := func(revision int, level string) layers {
+		return layers{{ETag: `"1"`}, {ETag: fmt.Sprintf(`"%d"`, revision), Values: map[string]string{"LEVEL": level}}}
+	}
+	s := &supervisor{}
+	for revision, level := range []string{"oldest", "good", "current", "current"} {
+		s.current = at(revision+2, level)
+		s.passProbation()
+	}
+	for level, want := range map[string]bool{"good": true, "oldest": false, "new": false} {
+		s.latest = at(9, level)
+		if c := s.pendingChange(); c.isReturn != want || fmt.Sprint(c.revisions, c.changed) != "[1 9] [1]" {
+			t.Errorf("LEVEL=%s: got %+v, want the second layer changed, and isReturn %v", level, c, want)
+		}
+	}
 }
