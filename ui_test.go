@@ -1250,16 +1250,19 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 		t.Errorf("large value differs: got %d bytes, want %d", len(e.Value), len(large)+135)
 	}
 
-	// A proxy drops the response, duplicates the request, or responds without forwarding it.
+	// A proxy drops the response, duplicates the request, or responds without forwarding it. The
+	// last step stands for a leader that has no batch write.
 	p.visit("#/" + ns + "/windows")
-	p.allowErrors("412")
-	p.evalString(`window.real = fetch, window.fetch = (url, init) => init?.method === 'PUT' ? proxy(url, init) : real(url, init), 0`)
+	p.allowErrors("404", "412")
+	p.evalString(`window.isSave = (url, init) => init?.method === 'PUT' || init?.method === 'POST' && !url.includes('dry-run'), 0`)
+	p.evalString(`window.real = fetch, window.fetch = (url, init) => isSave(url, init) ? proxy(url, init) : real(url, init), 0`)
 	p.evalString(`window.page504 = () => new Response('<h1>Gateway Time-out</h1>', {status: 504, headers: {'Retry-After': '1'}}), 0`)
 	for _, step := range []struct{ proxy, value, want string }{
 		{`await real(url, init); return page504()`, "three", "version 3"},
 		{`await real(url, init); return real(url, init)`, "four", "version 4"},
 		{`return page504()`, "five", "was not saved"},
 		{`return new Response('<h1>Sign in</h1>', {status: 403})`, "six", "returned 403"},
+		{`return real(url.replace('/batch/', '/unknown-to-older-nodes/'), init)`, "seven", "Finish the upgrade"},
 	} {
 		p.evalString(`window.proxy = async (url, init) => { ` + step.proxy + ` }, 0`)
 		p.fill("Value", step.value)
@@ -1342,14 +1345,15 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.click("Discard mine")
 	p.confirm()
 
-	// The parent of a secret is saved on its own.
+	// The parent of a secret is saved together with other edits, and displaces nothing.
 	edit("db", "[3]\n")
 	edit("json", "[4]\n")
 	p.review()
-	p.waitText("cannot be saved together")
 	p.confirm()
-	p.save()
 	checkValues(t, n, ns, map[string]string{"db": "[3]\n", "json": "[4]\n"})
+	if n.get(t, ns, "db").Revision != n.get(t, ns, "json").Revision || !isEncrypted(n.get(t, ns, "db/password").Value) {
+		t.Error("the edits were not saved as one revision that keeps the secret")
+	}
 
 	// A file that names an existing secret stays out of browser storage. All its rows can be reviewed.
 	p.visit("#/-/import/" + ns)

@@ -1,9 +1,9 @@
 // Actions that several views offer. Each write ends in a review.
 
-import {review, reviewBatch} from './review.js'
+import {review, reviewBatch, serverWarning} from './review.js'
 import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
-import {configPath, send, getAll, ifUnchanged} from './api.js'
+import {batchRequest, send, getAll} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
 import {isValidNamespace, recipientsKey} from './services.js'
@@ -83,14 +83,14 @@ export function renameSetting(ns, key, hrefOf) {
 
 const deletion = {verb: 'Delete', isDestructive: true}
 const undoHint = () => h('p.muted', 'Deleted values remain in the history, and Undo restores them.')
-const deleteRequest = keys => ({method: 'PATCH', body: Object.fromEntries(keys.map(key => [key, null]))})
+const deleteRequest = (ns, keys) => batchRequest(ns, keys.map(key => [key, {delete: true}]))
 
 export const deleteSetting = (ns, entry) => review({
   ...deletion, ns,
   title: ['Delete ', mono(entry.key), ' from ', mono(ns)],
   notes: undoHint(),
   rows: [{key: entry.key, from: entry, to: null}],
-  request: {method: 'DELETE', path: configPath(ns, entry.key), headers: ifUnchanged(entry)},
+  request: batchRequest(ns, [[entry.key, {delete: true, ifRevision: entry.revision}]]),
   onCommit: () => setDraft(ns, entry.key, null),
   onConflict() {
     closeDialog()
@@ -99,7 +99,7 @@ export const deleteSetting = (ns, entry) => review({
 })
 
 export const deleteSettings = (ns, keys, onSaved) =>
-  reviewBatch(ns, {...deletion, title: ['Delete settings from ', mono(ns)], notes: undoHint(), request: deleteRequest(keys), onSaved})
+  reviewBatch(ns, {...deletion, title: ['Delete settings from ', mono(ns)], notes: undoHint(), request: deleteRequest(ns, keys), onSaved})
 
 export async function deleteNamespace(ns) {
   const keys = await getAll(`/namespaces/${ns}/keys`, {limit: 10000})
@@ -109,7 +109,7 @@ export async function deleteNamespace(ns) {
     ...deletion,
     title: ['Delete namespace ', mono(ns), ' and its contents'],
     input: {comment: 'Deleted the namespace'},
-    request: deleteRequest(keys),
+    request: deleteRequest(ns, keys),
     isPermanent: true, // a revert cannot restore settings to a deleted namespace
     async onSaved() {
       await send(drop) // fails if a setting was created in the meantime
@@ -197,7 +197,7 @@ export async function redact(ns, key) {
     title: ['Redact the past values of ', mono(key), ' in ', mono(ns)], ns, verb: 'Redact', isDestructive: true, request, onSaved: finish,
     notes: [
       h('p', `This removes every value but the current one from ${count(preview.events + preview.remaining, 'audit event')}. It cannot be undone.`),
-      preview.notes?.map(note => callout('warning', `Warning: ${note}.`)),
+      preview.notes?.map(serverWarning),
       h('p.muted', 'The values may remain in older backups and on the nodes’ disks. Rotate any leaked password.'),
     ],
   })

@@ -69,6 +69,9 @@ export async function send(request, {signal, quiet, asText} = {}) {
     throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }
   if (status === 401) emit('unauthorized', body.detail)
+  if (status === 404 && request.path.startsWith('/batch/')) {
+    throw problem({...body, detail: 'The leader or this node runs an older version. Finish the upgrade, then save again'})
+  }
   if (!ok) throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
   return {status, headers: response.headers, body}
 }
@@ -107,8 +110,15 @@ export async function getEntry(ref, key, {consistent, ...options} = quiet) {
   return response?.body.items.find(entry => entry.key === key) ?? null
 }
 
-/** Returns the headers for a conditional write: entry must be unchanged or, if null, absent. */
-export const ifUnchanged = entry => entry ? {'If-Match': `"${entry.revision}"`} : {'If-None-Match': '*'}
+/**
+ * Returns the request that saves changes to ns as one revision. It is the only way to save settings.
+ * @param {[string, {value?: string, type?: string, seal?: boolean, delete?: boolean, ifRevision?: number}][]} changes
+ */
+export const batchRequest = (ns, changes) =>
+  ({method: 'POST', path: '/batch/' + ns, body: {changes: Object.fromEntries(changes)}})
+
+/** Returns the note of a response that has a code, or undefined. docs/api.md lists the codes. */
+export const findNote = ({codedNotes = []}, code) => codedNotes.find(note => note.code === code)
 
 /**
  * Streams the audit log of one namespace, or of all. It calls onEvents with each batch, and returns

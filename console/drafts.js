@@ -1,14 +1,14 @@
 // Unsaved edits: the bar that lists them, saving them as one revision, and resolving conflicts.
 
-import {review, reviewBatch} from './review.js'
+import {review, serverWarning} from './review.js'
 import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {typeError, validateKey} from './rules.js'
 import {isConfigEvent, renameCounterpart} from './store.js'
-import {quiet, configPath, send, get, getEntry, ifMissing, ifUnchanged, problem} from './api.js'
+import {quiet, batchRequest, send, get, getEntry, ifMissing, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
 import {state, on, canWrite, getDraft, setDraft, listDrafts, href} from './state.js'
-import {isSealed, recipientsKey} from './services.js'
+import {isSealed} from './services.js'
 import {ago, count, mono} from './format.js'
 import {$, h, patch, sleep} from './dom.js'
 
@@ -74,7 +74,7 @@ on('drafts', () => { for (const ns of inputs.keys()) if (!listDrafts(ns).length)
  * Reviews the drafts of a namespace, after resolving any conflicts. It throws if a value is invalid.
  * Pass consistent after a write conflict, which this node may not have seen yet.
  */
-export async function reviewDrafts(ns, {consistent, notes = [], oneByOne} = {}) {
+export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
   const {route} = state, edits = listDrafts(ns)
   if (!edits.length) return closeDialog()
   for (const edit of edits) { // a key from a URL may contain "..", which would address another namespace
@@ -93,74 +93,35 @@ export async function reviewDrafts(ns, {consistent, notes = [], oneByOne} = {}) 
   }
 
   if (!inputs.has(ns)) inputs.set(ns, {})
-  const batch = oneByOne ? edits.slice(0, 1) : edits, request = buildRequest(ns, batch)
-  const retry = () => reviewDrafts(ns, {consistent: true})
-  const displayed = edit => edit.isSecret ? secretSummary(edit.value) : edit
-  const plan = {
-    title: [`Review ${count(batch.length, 'change')} to `, mono(ns)], ns, request, input: inputs.get(ns),
-    notes: [notes, batch.length < edits.length && callout('warning', 'These changes cannot be saved together. Review the others after this one.')],
+  const request = batchRequest(ns, edits.map(({key, value, type, isSecret, base}) =>
+    [key, {value, ...isSecret ? {seal: true} : {type}, ifRevision: base?.revision ?? 0}]))
+  const warnings = await dryRun(request)
+  if (route !== state.route) return
+  review({
+    title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input: inputs.get(ns),
+    rows: edits.map(edit => ({key: edit.key, from: edit.base, to: edit.isSecret ? secretSummary(edit.value) : edit})),
+    notes: [
+      notes,
+      warnings.map(serverWarning),
+      edits.length > 1 && h('p.muted', `${count(edits.length, 'setting')} will change in one revision.`),
+    ],
+    onConflict: () => reviewDrafts(ns, {consistent: true}),
     onCommit() {
       inputs.delete(ns)
-      for (const {key, value} of batch) if (getDraft(ns, key)?.value === value) setDraft(ns, key, null)
+      for (const {key, value} of edits) if (getDraft(ns, key)?.value === value) setDraft(ns, key, null)
     },
-  }
-  if (batch.length > 1) {
-    const byKey = new Map(batch.map(edit => [edit.key, edit]))
-    // An import refuses to change the recipients, skips a key that has become a secret, and deletes
-    // the parents and children of its keys, or fails if they are secrets.
-    const separately = () => reviewDrafts(ns, {consistent: true, notes, oneByOne: true})
-    const changed = batch.filter(({value, type, base}) => value !== base?.value || type !== base.type)
-    if (request.query.format && byKey.has(recipientsKey)) return separately()
-    return reviewBatch(ns, {
-      ...plan,
-      mapRow: row => byKey.has(row.key) ? {...row, to: displayed(byKey.get(row.key))} : row,
-      intercept(rows) {
-        if (rows.some(({to}) => !to) || changed.some(({key}) => !rows.some(row => row.key === key))) return separately()
-        const hasConflict = rows.some(({key, from}) => byKey.has(key) && from?.revision !== byKey.get(key).base?.revision)
-        return hasConflict && sleep(200).then(retry)
-      },
-    }).catch(error => {
-      if (request.query.format && error.status === 409 && !lacksRecipients(error)) return separately()
-      throw error
-    })
-  }
-  await checkValue(request)
-  if (route === state.route) review({...plan, rows: batch.map(edit => ({key: edit.key, from: edit.base, to: displayed(edit)})), onConflict: retry})
-}
-
-const toEntry = ({value, type, isSecret}) => ({value, type: isSecret ? 'string' : type})
-
-// A plain PATCH infers each type from JSON, so it cannot carry a custom type or a file's final newline.
-// If it has secrets, the node also strips the whitespace from JSON values.
-const fitsPatch = ({value, type}, hasSecrets) =>
-  ['string', 'number', 'bool'].includes(type) || type === 'json' && !hasSecrets && /^[[{].*[\]}]$/s.test(value)
-
-/** Returns the request that saves edits as one revision. */
-function buildRequest(ns, edits) {
-  if (edits.length === 1) {
-    const [edit] = edits
-    return {method: 'PUT', path: configPath(ns, edit.key), query: {seal: edit.isSecret}, headers: ifUnchanged(edit.base), body: toEntry(edit)}
-  }
-  const secrets = edits.filter(({isSecret}) => isSecret).map(({key}) => key)
-  const query = {seal: secrets.length > 0, key: secrets}, entries = edits.map(edit => [edit.key, toEntry(edit)])
-  if (!entries.every(([, entry]) => fitsPatch(entry, query.seal))) {
-    return {method: 'PATCH', query: {...query, raw: true, format: 'typed'}, body: Object.fromEntries(entries)}
-  }
-  // The JSON is assembled as text, so that numbers keep their digits.
-  const fields = entries.map(([key, {value, type}]) => `${JSON.stringify(key)}:${type === 'string' ? JSON.stringify(value) : value}`)
-  return {method: 'PATCH', query, body: `{${fields}}`}
+  })
 }
 
 /**
- * Does a dry run, and throws if the value violates a rule or a secret has no recipients. If the node
- * does not respond in time, the save reports any error instead.
+ * Returns the notes of a dry run. It throws if the node rejects the values, for example because of a
+ * rule. After a conflict, or if the node does not respond in time, the save reports any error instead.
  */
-async function checkValue(request) {
-  const dryRun = send({...request, headers: {}, query: {...request.query, 'dry-run': true}}, quiet).then(
-    ({body: {notes}}) => !request.body.value && notes && problem({status: 422, detail: notes.join('\n')}), // see checkRules
-    error => error)
-  const error = await Promise.race([dryRun, sleep(3000)])
-  if ([409, 422].includes(error?.status)) throw error
+async function dryRun(request) {
+  const response = send({...request, query: {'dry-run': true}}, quiet).catch(error => {
+    if ([400, 404, 409, 413, 422].includes(error.status)) throw error
+  })
+  return (await Promise.race([response, sleep(3000)]))?.body.notes ?? []
 }
 
 /** Shows both sides of an edit conflict, and offers a merge if they do not overlap. */

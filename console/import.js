@@ -4,7 +4,7 @@ import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
 import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
-import {quiet, configPath, send, problem} from './api.js'
+import {quiet, configPath, send, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
 import {getDraft, setDraft, href, go} from './state.js'
@@ -56,7 +56,7 @@ function parseFlat(text) {
 }
 
 /** Reports whether a dry run left out secrets that the file names. They are not among its items. */
-const keepsSecrets = ({notes = []}) => notes.some(note => note.startsWith('kept the existing secrets'))
+const keepsSecrets = result => !!findNote(result, 'secrets-kept')
 
 /** Creates a checkbox for each imported setting. choices holds the user's decisions by name. */
 function secretPicker(choices, onChange) {
@@ -174,9 +174,9 @@ export async function importView({ns}, signal) {
     await sleep(300) // debounce
     try {
       if (!isCurrent()) return
-      const {items, notes = []} = await dryRun()
+      const result = await dryRun(), {items, notes = []} = result
       if (!isCurrent()) return
-      saveDraft(secrets.names.length > 0 || keepsSecrets({notes}) || items.some(({from}) => isSealed(from?.value)))
+      saveDraft(secrets.names.length > 0 || keepsSecrets(result) || items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
       const summary = `${count(created, 'new setting')}, ${items.length - created - deleted} changed${deleted ? `, ${deleted} deleted` : ''}`
       fill(status, h('p', items.length ? summary : 'No changes'), notes.map(note => h('p.hint', note)))

@@ -4,7 +4,7 @@ import {loadPrograms, describeImpact, trackRollout} from './programs.js'
 import {rowsNeedingEncryption, copyCommandHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
-import {quiet, configPath, send, get, ifMissing, showRequest} from './api.js'
+import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
 import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {state, on} from './state.js'
@@ -30,6 +30,8 @@ import {$, h, fill, sleep} from './dom.js'
  * @property {Function} [onSaved]      called with the response and the request once the views are current
  * @property {Function} [onConflict]   called after a 412
  */
+
+export const serverWarning = note => callout('warning', `Warning: ${note}.`)
 
 const maxRows = 200
 const exposesSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(to.value) && !to.isSummary
@@ -162,31 +164,28 @@ async function commit(ns, request, idPrefix = 'console-', report) {
  * Reviews a write to several keys of ns, using a dry run to get the diff. After a write conflict it
  * retries once, provided that the diff is still the one that was reviewed. The plan may also have:
  *   mapRow(row)        changes how a row is displayed
- *   intercept(rows)    returns a promise to take over instead of the review
  * @param {Plan} plan
  */
 export async function reviewBatch(ns, plan, previous = null) {
   plan.input ??= {}
   const {route} = state, query = {...plan.request.query}
   if (query.from) query.from = await pinRevision(query.from)
-  const {body, headers} = await send({...plan.request, path: configPath(ns), query: {...query, 'dry-run': true}})
+  const {body, headers} = await send({path: configPath(ns), ...plan.request, query: {...query, 'dry-run': true}})
   const etag = headers.get('ETag') // of the state being reviewed
-  const takeover = plan.intercept?.(body.items)
-  if (takeover) return takeover
 
   const isCopy = query.from && query.from.split('@')[0] !== ns
   const forCLI = isCopy ? await rowsNeedingEncryption(ns, !!etag, body.items) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
   const skipped = new Set([...exposed, ...forCLI])
   const rows = body.items.filter(row => !skipped.has(row)).map(row => plan.mapRow?.(row) ?? row)
-  const request = {...plan.request, query, path: configPath(ns), headers: etag ? {'If-Match': etag} : {'If-None-Match': '*'}}
+  const request = {path: configPath(ns), ...plan.request, query, headers: etag ? {'If-Match': etag} : {'If-None-Match': '*'}}
   if (skipped.size && request.method === 'PATCH') request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
   else if (skipped.size) query.key = rows.map(({key}) => key)
 
-  const warnings = (body.notes ?? []).filter(note => !forCLI.length || !note.includes('confman copy'))
+  const warnings = (body.notes ?? []).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
   const notes = [
     plan.notes,
-    warnings.map(note => callout('warning', `Warning: ${note}.`)),
+    warnings.map(serverWarning),
     await explainSkipped(ns, body.left ?? []),
     exposed.map(row => callout('warning', 'Skipped: ', secretWarning(row))),
     forCLI.length > 0 && copyCommandHelp(plan.request.query.from, ns, forCLI),

@@ -65,7 +65,7 @@ export async function loadRecipients(ref, signal) {
   }
 }
 
-export const lacksRecipients = ({status, detail}) => status === 409 && detail.includes('has no recipients')
+export const lacksRecipients = ({code}) => code === 'no-recipients'
 
 /** Explains how to add a recipient to a namespace that has none. */
 export const noRecipientsHelp = ns => callout('warning',
