@@ -171,7 +171,7 @@ func (b *batch) recordTrimmed(e *eventRecord) {
 	key := entryKey(ns, e.event().Key)
 	tombstone := b.record(bucketDeleted, key)
 	// A pending revert needs the tombstone to tell that the key has not changed since the delete.
-	if tombstone != nil && tombstone.rev == e.id.Rev && b.revert(e.id.Rev) == nil {
+	if tombstone != nil && tombstone.rev == e.id.Rev && b.get(bucketReverts, uint64Bytes(e.id.Rev)) == nil {
 		n.PurgedRev = e.id.Rev
 		b.delete(bucketDeleted, key)
 	}

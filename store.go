@@ -570,8 +570,10 @@ func (n *notifier) unsubscribe(topic string, sub subscription) {
 	}
 }
 
-// notify wakes the subscribers of the given topics. Call it after the change is committed.
+// notify wakes the subscribers of the given topics. Call it after the change is committed. Every
+// command of a batch may name the same topic, whose subscribers are visited only once.
 func (n *notifier) notify(topics []string) {
+	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, topic := range topics {

@@ -18,6 +18,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // TestLongPollMaxWait checks that Limits.MaxWait caps every long poll, including Consul's blocking
@@ -807,4 +809,18 @@ func TestStreamSurvivesRestore(t *testing.T) {
 			<-client.done
 		}
 	})
+}
+
+// TestNotifyOnce checks that a batch of commands visits each subscriber once.
+func TestNotifyOnce(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	sub := make(subscription, 10) // unlike a real one, it keeps every wakeup
+	ts.st.notifier.topics = map[string]map[subscription]struct{}{"app": {sub: {}}}
+	if _, err := ts.st.apply([]*raft.Log{ts.entry(setCommand("app", "a", "1"), setCommand("app", "b", "1"))}); err != nil {
+		t.Fatal(err)
+	}
+	if len(sub) != 1 {
+		t.Errorf("got %d wakeups, want 1", len(sub))
+	}
 }

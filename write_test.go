@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -158,5 +159,24 @@ func TestSlowBodyOfLostClient(t *testing.T) {
 				t.Errorf("disconnected %t: got expired %t", disconnects, expired)
 			}
 		})
+	}
+}
+
+// TestTrimOverRevert is TestImportOverRevert for trimming the events of a temporary delete.
+func TestTrimOverRevert(t *testing.T) {
+	const keys = 300
+	ts := newTestStore(t, t.TempDir())
+	temporary := patchRange("web", 0, keys, "v")
+	for i := range temporary.Changes {
+		temporary.Changes[i] = change{Key: temporary.Changes[i].Key}
+	}
+	temporary.RevertsAt = 1
+	ts.apply(patchRange("web", 0, keys, "v"), temporary, setCommand("web", "k", "v"))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	ts.apply(&command{Op: opTrim, Trim: &trimRequest{Through: 2}})
+	runtime.ReadMemStats(&after)
+	if allocs := after.Mallocs - before.Mallocs; ts.st.applied().Trimmed.Rev != 2 || allocs > 200*keys {
+		t.Errorf("trimmed through %v with %d allocations, want revision 2 and at most 200 for each key", ts.st.applied().Trimmed, allocs)
 	}
 }
