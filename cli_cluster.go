@@ -182,11 +182,6 @@ func (c *nodeCmd) run(ctx context.Context, args []string) (err error) {
 	return err
 }
 
-// formatNodeAddress returns ADDRESS:APIPORT:RAFTPORT, with an IPv6 address in brackets.
-func formatNodeAddress(n nodeConfig) string {
-	return fmt.Sprintf("%s:%d", hostPort(n.Address, n.ApiPort), n.RaftPort)
-}
-
 // parseNodeAddress is the inverse of formatNodeAddress.
 func parseNodeAddress(id, text string) (nodeConfig, error) {
 	i := strings.LastIndexByte(text, ':')

@@ -809,3 +809,8 @@ func changedFields(path string, a, b reflect.Value) (names []string) {
 	}
 	return names
 }
+
+// formatNodeAddress returns ADDRESS:APIPORT:RAFTPORT, with an IPv6 address in brackets.
+func formatNodeAddress(n nodeConfig) string {
+	return fmt.Sprintf("%s:%d", hostPort(n.Address, n.ApiPort), n.RaftPort)
+}

@@ -191,18 +191,6 @@ func removeAbandoned(path string) {
 	}
 }
 
-// warnIfExposed warns if every user can read a file into which decrypted secrets were written, and
-// reports whether it did. An existing file keeps its mode, which after a checkout is typically 0644.
-func warnIfExposed(name string) bool {
-	info, err := os.Stat(name)
-	if err != nil || name == "-" || isStream(name, info) || info.Mode()&othersRead == 0 || runtime.GOOS == "windows" {
-		return false
-	}
-	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
-		name, info.Mode().Perm(), shellJoin([]string{name}))
-	return true
-}
-
 // othersRead is the permission that lets every user read a file.
 const othersRead = 0o004
 

@@ -160,3 +160,6 @@ func editorCommand(editor, file string) *exec.Cmd {
 func processExists(pid int) bool {
 	return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
 }
+
+// systemVariables are the platform's additions to isProtectedVariable.
+var systemVariables []string

@@ -68,3 +68,8 @@ func processExists(pid int) bool {
 	p.Release()
 	return true
 }
+
+// systemVariables are the platform's additions to isProtectedVariable.
+var systemVariables = []string{
+	"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR",
+}

@@ -18,9 +18,6 @@ import (
 
 const envCaseSensitive = true
 
-// systemVariables are the platform's additions to isProtectedVariable.
-var systemVariables []string
-
 // reloadSignals are the valid values of -signal.
 var reloadSignals = map[string]syscall.Signal{
 	"HUP": syscall.SIGHUP, "INT": syscall.SIGINT, "TERM": syscall.SIGTERM,

@@ -18,9 +18,6 @@ import (
 const envCaseSensitive = false
 
 var (
-	systemVariables = []string{
-		"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR",
-	}
 	forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
 	reloadSignals    map[string]syscall.Signal // Windows has none
 	terminalSignals  []syscall.Signal
