@@ -6,6 +6,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/ecdsa"
@@ -24,6 +25,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,6 +45,7 @@ type initCmd struct {
 	extraNames string
 	noTLS      bool
 	kubernetes bool
+	namespace  string // in Kubernetes
 }
 
 // The host names in deploy/kubernetes.yaml: of the pods, and of the service from inside the cluster
@@ -52,13 +55,25 @@ var (
 	kubernetesServices = []string{"confman", "localhost"}
 )
 
+var kubernetesNamespacePattern = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
+
+// serviceHost returns the name by which pods in any Kubernetes namespace reach the service.
+func (c *initCmd) serviceHost() string { return "confman." + cmp.Or(c.namespace, "default") + ".svc" }
+
 func (c *initCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.extraNames, "also", "", "add these comma-separated `names` to the certificate, such as a load balancer's")
 	f.BoolVar(&c.noTLS, "http", false, "create no certificate, because a proxy or the network encrypts traffic")
 	f.BoolVar(&c.kubernetes, "kubernetes", false, "print the kubectl steps; the addresses default to the StatefulSet's pods")
+	f.StringVar(&c.namespace, "namespace", "", "with -kubernetes, install in this Kubernetes `namespace`, which the certificate names")
 }
 
 func (c *initCmd) check(args []string) error {
+	if c.hasFlag("namespace") && !c.kubernetes {
+		return errors.New("-namespace has no effect without -kubernetes")
+	}
+	if c.hasFlag("namespace") && !kubernetesNamespacePattern.MatchString(c.namespace) {
+		return errors.New("-namespace must be 1 to 63 lowercase letters, digits or hyphens, with no hyphen at either end")
+	}
 	if len(args) == 0 && !c.kubernetes {
 		return c.rejectFlags("without an address", "also", "http")
 	}
@@ -132,6 +147,10 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 	if old.Tls.Cert != "" && !fileExists(old.Tls.Cert) {
 		warnf("%s is missing, so a new CA will be created; all users must sign in again", old.Tls.Cert)
 	}
+	// Without -namespace, an existing certificate keeps its names: it may come from another CA.
+	if c.kubernetes && (c.namespace != "" || !fileExists(cfg.Tls.Cert)) {
+		extraNames = append(extraNames, c.serviceHost(), c.serviceHost()+".cluster.local")
+	}
 	var chain []*x509.Certificate
 	if cfg.Tls.Cert != "" {
 		if err := issueCertificate(cfg.Tls.Cert, cfg.Tls.Key, slices.Concat(cfg.addresses(), extraNames)); err != nil {
@@ -155,7 +174,7 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 	warnf("%s contains %s for %s", dir, files, strings.Join(cfg.addresses(), ", "))
 	first := cfg.Cluster.Nodes[0]
 	if c.kubernetes {
-		printKubernetesSteps(cfg, key != "")
+		c.printKubernetesSteps(cfg, key != "")
 		first.Address = "localhost" // through the forwarded port
 	} else {
 		printNextSteps(cfg, dir, configChanged)
@@ -465,21 +484,49 @@ func printCopySteps(cfg *config, others []nodeConfig, dir string, configChanged 
 
 // printKubernetesSteps prints the commands that store the files, except the CA's key, in a
 // Kubernetes secret and start the pods. Unless isNew, that secret may already exist.
-func printKubernetesSteps(cfg *config, isNew bool) {
-	create := "kubectl create secret generic confman --from-file=" + configFileName
-	if cfg.Tls.Cert != "" {
-		create += " --from-file=" + shellQuote(cfg.Tls.Cert) + " --from-file=" + shellQuote(cfg.Tls.Key)
-		warnf(`the nodes use TLS, so both probes in deploy/kubernetes.yaml need "scheme: HTTPS"`)
+func (c *initCmd) printKubernetesSteps(cfg *config, isNew bool) {
+	kubectl := "kubectl"
+	if c.namespace != "" {
+		kubectl += " -n " + c.namespace
 	}
-	if !isNew {
-		create += " --dry-run=client -o yaml | kubectl apply -f -"
+	files := []string{configFileName}
+	if cfg.Tls.Cert != "" {
+		files = append(files, cfg.Tls.Cert, cfg.Tls.Key)
+		warnf(`the nodes use TLS, so both probes in deploy/kubernetes.yaml need "scheme: HTTPS"`)
+		if c.namespace == "" {
+			warnf("the certificate must name the nodes' Kubernetes namespace; unless that is default, run init again with -namespace NAME")
+		}
+	}
+	for _, issuer := range cfg.Auth.Issuers {
+		if !issuer.hasJWKSFile() {
+			continue
+		}
+		file := issuer.PublicKeys
+		if !fileExists(file) { // it is the path in the pod
+			file = filepath.Base(file)
+		}
+		if !fileExists(file) {
+			warnf("the public keys of issuer %s are missing; save a cluster's own with: kubectl get --raw /openid/v1/jwks >%s", issuer.Name, shellQuote(file))
+		}
+		files = append(files, file)
+	}
+
+	create := kubectl + " create secret generic confman"
+	for _, file := range uniqueStrings(files) {
+		create += " --from-file=" + shellQuote(file)
+	}
+	if !isNew { // a client-side apply would copy the files into an annotation
+		create += " --dry-run=client -o yaml | " + kubectl + " apply --server-side --force-conflicts -f -"
 	}
 	warnf("set your image in deploy/kubernetes.yaml, then run:")
 	printShellCommand(create)
-	printShellCommand("kubectl apply -f deploy/kubernetes.yaml")
-	printShellCommand("kubectl rollout status statefulset/confman")
+	printShellCommand(kubectl + " apply -f deploy/kubernetes.yaml")
+	printShellCommand(kubectl + " rollout status statefulset/confman")
 	warnf("to reach the cluster from this machine, run:")
-	printShellCommand("kubectl port-forward service/confman 5000")
+	printShellCommand(kubectl + " port-forward service/confman 5000")
+	if len(cfg.Auth.Issuers) == 0 {
+		warnf("the nodes accept no pod's token until %s lists an issuer; add one as in docs/kubernetes.md, and run init again", configFileName)
+	}
 }
 
 // printMigrationSteps prints the command that gives the systemd service the data of a trial run.

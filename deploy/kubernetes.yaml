@@ -1,4 +1,4 @@
-# A three-node cluster. It reads confman.json from the Secret "confman"; see docs/install.md.
+# A three-node cluster. It reads confman.json from the Secret "confman"; see docs/kubernetes.md.
 # Clients in the Kubernetes cluster connect to the Service "confman" on port 5000.
 apiVersion: v1
 kind: Service
@@ -79,8 +79,8 @@ spec:
             - {name: api, containerPort: 5000}
             - {name: raft, containerPort: 5001}
           # With Tls in confman.json, use {path: …, port: api, scheme: HTTPS} in both probes. The
-          # names for the certificate are confman, localhost, confman-0.confman-nodes,
-          # confman-1.confman-nodes and confman-2.confman-nodes.
+          # names for the certificate are confman, confman.NAMESPACE.svc, localhost,
+          # confman-0.confman-nodes, confman-1.confman-nodes and confman-2.confman-nodes.
           #
           # Allow a slow start: a node may have to copy all data from its peers.
           startupProbe:
