@@ -298,6 +298,19 @@ var commands = []subcommand{
 		new:      func(c *cli) action { return &runCmd{cli: c} },
 	},
 	{
+		name:    "sync",
+		group:   groupRun,
+		summary: "Keep Kubernetes Secrets and ConfigMaps up to date, and check their rollouts",
+		usage:   []string{"[flags] 'secret|configmap/NAME [flags] NAMESPACE[,NAMESPACE...]'..."},
+		examples: []example{
+			{"sync 'secret/web common,shop'", "maintain a Secret, and restart its workloads"},
+			{"sync 'secret/db -no-restart shop'", "only update the Secret"},
+			{"sync 'configmap/app -file app.yml shop'", "store the settings as one file"},
+		},
+		args: arity{1, unlimited},
+		new:  func(c *cli) action { return &syncCmd{cli: c} },
+	},
+	{
 		name:     "programs",
 		group:    groupRun,
 		summary:  "List the applications that run with a namespace",

@@ -419,7 +419,7 @@ purge /run/volume
 }
 
 // TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the
-// configuration from docs/install.md. As in Kubernetes, a pod gets a new IP address on every start.
+// configuration from docs/kubernetes.md. As in Kubernetes, a pod gets a new IP address on every start.
 func TestKubernetesStatefulSet(t *testing.T) {
 	t.Parallel()
 	var image struct{ Entry []string }
@@ -455,8 +455,8 @@ func TestKubernetesStatefulSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	setup := ""
-	for _, b := range manualBlocks(t, "docs/install.md") {
-		if strings.Contains(b.text, "confman init -kubernetes") {
+	for _, b := range manualBlocks(t, "docs/kubernetes.md") {
+		if strings.Contains(b.text, "KEY=$(confman init -kubernetes") {
 			setup = b.text
 		}
 	}
@@ -465,10 +465,10 @@ trap 'tail -n 20 log*' ERR
 mkdir bin
 ln -s %s bin/confman
 export PATH=$PWD/bin:$PATH CONFMAN_NODE=%s
-kubectl() { :; }
 %s
 mkdir -p /etc/confman
-cp confman.json /etc/confman/
+cp confman.json api.crt api.key /etc/confman/
+export CONFMAN_CA=$PWD/authority.crt CURL_CA_BUNDLE=$PWD/authority.crt
 
 ip link add pods type bridge
 ip link set pods up
@@ -492,9 +492,9 @@ start() {
 	pid[$1]=$!
 }
 stop() { kill "${pid[$1]}"; wait "${pid[$1]}"; }
-ready() { curl -sf --retry 100 --retry-delay 1 --retry-all-errors "http://%[4]s-$1.%[5]s:5000/health/ready"; }
+ready() { curl -sf --retry 100 --retry-delay 1 --retry-all-errors "https://%[4]s-$1.%[5]s:5000/health/ready"; }
 
-export CONFMAN_KEY=$KEY CONFMAN_URL=http://%[4]s-0.%[5]s:5000,http://%[4]s-1.%[5]s:5000,http://%[4]s-2.%[5]s:5000
+export CONFMAN_KEY=$KEY CONFMAN_URL=https://%[4]s-0.%[5]s:5000,https://%[4]s-1.%[5]s:5000,https://%[4]s-2.%[5]s:5000
 for n in 0 1 2; do start $n; done
 for n in 0 1 2; do ready $n; done
 confman set web GREETING=hello

@@ -4,7 +4,6 @@
 package main
 
 import (
-	"bytes"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -19,7 +18,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"text/template"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -731,79 +729,59 @@ func TestProbes(t *testing.T) {
 
 	_, names, _ := strings.Cut(file, "names for the certificate are ")
 	names, _, _ = strings.Cut(names, ".\n")
-	for _, name := range []string{"confman", "localhost", "confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"} {
+	for _, name := range []string{"confman", "confman.NAMESPACE.svc", "localhost", "confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"} {
 		if !regexp.MustCompile(`(^|[ ,#])` + regexp.QuoteMeta(name) + `([ ,]|$)`).MatchString(names) {
 			t.Errorf("certificate name %s is missing from the comment, which lists %s", name, names)
 		}
 	}
 }
 
-// TestExternalSecrets sends the request from the manual's External Secrets example and converts the
-// response as the operator's webhook provider does.
-func TestExternalSecrets(t *testing.T) {
+// TestKubernetesRecipes checks that the pods in the manual and in deploy/sync.yaml run valid
+// commands, and have what those need to reach a server that "init -kubernetes" has set up.
+func TestKubernetesRecipes(t *testing.T) {
 	t.Parallel()
-	n := sharedCluster(t).forTest(t).nodes[0]
-	const ns = "external-secrets"
-	body := `{"GREETING":"hello","TEXT":"it's\nline 2","pool":20,"rate":0.5,"debug":false,"limits":{"max":1},"db/host":"10.0.0.7"}`
-	n.request(t, "PATCH", "/api/v1/config/"+ns, body)
-
-	var store struct {
-		Kind string
-		Spec struct {
-			Provider struct {
-				Webhook struct {
-					URL     string
-					Headers map[string]string
-					Result  struct {
-						JSONPath string `yaml:"jsonPath"`
-					}
-				}
-			}
+	page, manifest := text(t, "docs/kubernetes.md"), text(t, "deploy/sync.yaml")
+	var lines [][]string
+	for _, list := range append(found(page+manifest, `args:\n((?: +- .*\n)+)`), found(page, `command: \[confman, (.*\])`)...) {
+		var line []string
+		if !strings.HasPrefix(list, " ") {
+			list = "[" + list
 		}
-	}
-	_, example, _ := strings.Cut(text(t, "docs/install.md"), "```yaml\n")
-	example, _, _ = strings.Cut(example, "```")
-	for d := yaml.NewDecoder(strings.NewReader(example)); store.Kind != "SecretStore"; {
-		if err := d.Decode(&store); err != nil {
+		if err := yaml.Unmarshal([]byte(list), &line); err != nil {
 			t.Fatal(err)
 		}
-	}
-	render := func(s string) string {
-		var out bytes.Buffer
-		data := map[string]any{"remoteRef": map[string]string{"key": ns}, "auth": map[string]string{"key": readerKey}}
-		if err := template.Must(template.New("").Parse(s)).Execute(&out, data); err != nil {
-			t.Fatal(err)
+		cmd := findCommand(line[0])
+		_, act := cmd.instantiate()
+		if _, err := cmd.parseArgs(act, line[1:]); err != nil {
+			t.Errorf("confman %q: %v", line, err)
 		}
-		return out.String()
+		if slices.Contains(line, "--") && !slices.Contains(line, "-rolling") {
+			t.Errorf("confman %q restarts all replicas together", line)
+		}
+		lines = append(lines, line)
+	}
+	if len(lines) != 4 {
+		t.Errorf("got the commands %q, want two of sync and two of run", lines)
+	}
+	if !strings.Contains(manifest, "command: [/usr/local/bin/confman]") {
+		t.Error("deploy/sync.yaml keeps the image's entry point, which starts a server")
 	}
 
-	hook := store.Spec.Provider.Webhook
-	resp, err := do("GET", strings.Replace(render(hook.URL), "http://confman:5000", n.url, 1), render(hook.Headers["X-API-Key"]), "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var values map[string]any // the JSONPath $ selects the whole document
-	if err := json.Unmarshal(resp.body, &values); err != nil || hook.Result.JSONPath != "$" {
-		t.Fatalf("%v, %v", resp, err)
-	}
-	got := map[string]string{}
-	for key, value := range values {
-		name := regexp.MustCompile(`[^-._a-zA-Z0-9]`).ReplaceAllString(key, "_")
-		switch v := value.(type) {
-		case string:
-			got[name] = v
-		case float64:
-			got[name] = strconv.FormatFloat(v, 'f', -1, 64)
-		default:
-			b, err := json.Marshal(v)
-			if err != nil {
-				t.Fatal(err)
+	serverURL := found(page, `\{Url: "(.*?)"`)[0]
+	_, recipe, _ := strings.Cut(page, "serviceAccountName: shop")
+	for pod, variables := range map[string][]string{
+		manifest: {"CONFMAN_AGE_KEY_FILE", "CONFMAN_CA", "CONFMAN_KEY_FILE"},
+		recipe:   {"CONFMAN_AGE_KEY_FILE", "CONFMAN_CA", "CONFMAN_KEY_FILE", "XDG_CACHE_HOME"},
+	} {
+		same(t, "URL and audience", []string{serverURL}, found(pod, `"(https://.*?)"`))
+		for _, name := range variables {
+			dir := found(pod, `\{name: `+name+`, value: (/var/\w+/confman)`)
+			if len(dir) != 1 || !strings.Contains(pod, "mountPath: "+dir[0]) {
+				t.Errorf("%s is not set to a mounted path in:\n%s", name, pod)
 			}
-			got[name] = string(b)
 		}
-	}
-	want := map[string]string{"GREETING": "hello", "TEXT": "it's\nline 2", "pool": "20", "rate": "0.5", "debug": "false", "limits": `{"max":1}`, "db_host": "10.0.0.7"}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("the secret differs (-want +got):\n%s", diff)
+		if strings.Contains(pod, "secret: {name: confman}") {
+			t.Errorf("a client mounts the servers' Secret:\n%s", pod)
+		}
 	}
 }

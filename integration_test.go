@@ -147,7 +147,6 @@ set +e
 confman() {
 	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # output is redirected
 	case "$*" in
-	"init -kubernetes "*) /usr/bin/confman "$@" ;;
 	"init 10."* | "key add "*) script -qefc "/usr/bin/confman $*" /dev/null | tee printed ;;&
 	"init 10.0.1.10 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
 	"init "* | "key add "*) ;;
@@ -168,12 +167,18 @@ apt() { installPackage; }
 dnf() { :; }
 go() { :; }
 docker() { :; }
-kubectl() { :; }
 `,
 	// TestRunSystemd runs the same service under the real systemd.
-	"docs/run.md":     "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
-	"docs/secrets.md": singleNodeScript + "kubectl() { :; }\n",
-	"":                singleNodeScript,
+	"docs/run.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
+	"docs/kubernetes.md": `
+kubectl() {
+	case $* in
+	*/jwks) echo '{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "'$(head -c 32 /dev/urandom | basenc --base64url | tr -d =)'"}]}' ;;
+	*/openid-configuration) echo '{"issuer": "https://kubernetes.default.svc.cluster.local"}' ;;
+	esac
+}
+`,
+	"": singleNodeScript,
 }
 
 // threeMachinesScript simulates a network inside an isolated machine. This machine gets the address

@@ -238,7 +238,7 @@ func mask(s string) string { return volatileOutput.ReplaceAllString(s, "~") }
 const toolStubsScript = `
 stub() {
 	case "$*" in
-	*' put'* | *' upload '* | *' set '* | *encrypt* | *apply*) ;;
+	*' put'* | *' upload '* | *' set '* | *encrypt*) ;;
 	'infisical export'*--secret-overriding=false*) cat $PEERS/$1.json; return ;;
 	'infisical export'*) sed s/10.0.0.7/localhost/ $PEERS/$1.json; return ;;
 	*) cat $PEERS/${OUTPUT:-$1}.json; return ;;

@@ -1,0 +1,708 @@
+//go:build integration
+
+// Tests of "confman sync" against a real Kubernetes API server and its controllers. There is no
+// kubelet, so the test plays one by patching the status of pods.
+
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// A kubeCluster is the Kubernetes cluster of kubectl's current context.
+type kubeCluster struct {
+	admin   kubeClient
+	ca      *x509.Certificate
+	trusted edit // makes a node accept its tokens
+}
+
+func kubectl(t *testing.T, args ...string) string {
+	t.Helper()
+	var stderr strings.Builder
+	cmd := exec.Command("kubectl", args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("kubectl %q: %v: %s", args, err, &stderr)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+func connectKubernetes(t *testing.T) *kubeCluster {
+	config := kubectl(t, "config", "view", "--minify", "--raw", "-o", "jsonpath={.clusters[0].cluster.server} {.users[0].user.token}")
+	server, token, _ := strings.Cut(config, " ")
+	if !strings.HasPrefix(server, "https://127.0.0.1:") || token == "" || kubectl(t, "get", "nodes", "-l", "!confman-test", "-o", "name") != "" {
+		t.Fatal("need a disposable API server on 127.0.0.1, with an admin's bearer token and no nodes")
+	}
+	conn, err := tls.Dial("tcp", strings.TrimPrefix(server, "https://"), &tls.Config{InsecureSkipVerify: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	chain, roots, dir := conn.ConnectionState().PeerCertificates, x509.NewCertPool(), t.TempDir()
+	k := &kubeCluster{ca: chain[len(chain)-1]}
+	roots.AddCert(k.ca)
+	k.admin = kubeClient{url: server, tokenFile: filepath.Join(dir, "token"), http: &http.Client{
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 64},
+	}}
+	writeFile(t, k.admin.tokenFile, token)
+
+	var discovery struct{ Issuer string }
+	if err := json.Unmarshal([]byte(kubectl(t, "get", "--raw", "/.well-known/openid-configuration")), &discovery); err != nil {
+		t.Fatal(err)
+	}
+	jwks := filepath.Join(dir, "eu.jwks")
+	writeFile(t, jwks, kubectl(t, "get", "--raw", "/openid/v1/jwks"))
+	k.trusted = func(doc map[string]any) {
+		doc["Auth"].(map[string]any)["Url"] = clusterURL
+		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "eu", "Url": discovery.Issuer, "PublicKeys": jwks}}
+	}
+	return k
+}
+
+// A kubeScene is a Kubernetes namespace with deploy/sync.yaml and a kubelet, and the Confman
+// namespace of the same name.
+type kubeScene struct {
+	*shell // the user's
+	t      *testing.T
+	ns     string
+	node   *node
+	api    kubeClient // the admin's
+	pod    *shell     // what sync runs in
+	sync   *service
+
+	mu     sync.Mutex
+	starts []containerStart
+}
+
+// A containerStart is one start of a pod's container.
+type containerStart struct {
+	pod, uid string
+	env      kubeData
+}
+
+func (k *kubeCluster) newScene(t *testing.T, n *node) *kubeScene {
+	s := &kubeScene{shell: newShell(t, adminKey, n), t: t, ns: "t" + strings.ToLower(rand.Text()[:8]), node: n, api: k.admin}
+	s.api.namespace = s.ns
+	s.send("POST", "/api/v1/namespaces", "metadata: {name: %s}", s.ns)
+	t.Cleanup(func() { s.api.do(context.Background(), "", "DELETE", "/api/v1/namespaces/"+s.ns, nil, &struct{}{}) })
+	kubectl(t, "-n", s.ns, "apply", "--validate=strict", "-f", "deploy/sync.yaml")
+	s.grant()
+
+	// The pod has the variables of the manifest, and no home directory.
+	s.pod = newShell(t, "", n)
+	s.pod.env = append(s.pod.env, "HOME=", "XDG_CONFIG_HOME=", "XDG_CACHE_HOME=")
+	credentials := filepath.Join(s.pod.dir, "confman-")
+	for _, m := range regexp.MustCompile(`\{name: (\w+), value: /var/run/confman/(.*?)\}`).FindAllStringSubmatch(text(t, "deploy/sync.yaml"), -1) {
+		s.pod.env = append(s.pod.env, m[1]+"="+credentials+m[2])
+	}
+	s.mustRun("set", s.ns, "AGE_RECIPIENTS="+s.newAgeKey("age.key"), "A=1")
+	s.pod.replaceFile("confman-age.key", text(t, filepath.Join(s.dir, "age.key")))
+	s.pod.replaceFile("confman-authority.crt", encodeCertificates(k.ca))
+	s.pod.replaceFile("confman-token", s.token(clusterURL))
+	s.pod.useKubernetes(strings.TrimPrefix(k.admin.url, "https://"), k.ca, s.ns, s.token())
+
+	var kubelet sync.WaitGroup
+	kubelet.Go(s.playKubelet)
+	t.Cleanup(kubelet.Wait)
+	return s
+}
+
+// grant lets the service account read the scene's namespaces.
+func (s *kubeScene) grant() {
+	body := fmt.Sprintf(`{"role": "reader", "issuer": "eu", "claims": {"sub": "system:serviceaccount:%s:confman-sync"}}`, s.ns)
+	if resp := s.node.request(s.t, "PUT", "/api/v1/keys/"+s.ns, body); resp.status >= 300 {
+		s.t.Fatal(resp)
+	}
+}
+
+// send sends YAML to the API server as the admin, and returns the response. A path that does not
+// start with a slash is KIND or KIND/NAME.
+func (s *kubeScene) send(method, path, format string, args ...any) (result kubeFields) {
+	s.t.Helper()
+	var body kubeFields
+	if err := yaml.Unmarshal(fmt.Appendf(nil, format, args...), &body); err != nil {
+		s.t.Fatal(err)
+	}
+	if kind, rest, _ := strings.Cut(path, "/"); kind != "" {
+		path = strings.TrimSuffix(s.api.collection(kind)+"/"+rest, "/")
+	}
+	if err := s.api.do(s.t.Context(), method+" "+path, method, path, body, &result); err != nil {
+		s.t.Fatal(err)
+	}
+	return result
+}
+
+func (s *kubeScene) token(audiences ...string) string {
+	s.t.Helper()
+	result := s.send("POST", "serviceaccount/confman-sync/token", "spec: {audiences: [%s]}", strings.Join(audiences, ","))
+	return result["status"].(kubeFields)["token"].(string)
+}
+
+// start starts sync. NS in an argument is the Confman namespace.
+func (s *kubeScene) start(args ...string) {
+	all := []string{"-healthy", "1s"}
+	for _, arg := range args {
+		all = append(all, strings.ReplaceAll(arg, "NS", s.ns))
+	}
+	s.sync = s.pod.startSync(all...)
+}
+
+const webSecret = `envFrom: [{secretRef: {name: web}}]`
+
+// add creates a workload whose container has some more fields.
+func (s *kubeScene) add(kind, name, spec, container string) {
+	s.t.Helper()
+	s.send("POST", kind, `{metadata: {name: %s}, spec: {%s, selector: {matchLabels: {app: %[1]s}},
+		template: {metadata: {labels: {app: %[1]s}}, spec: {tolerations: [{operator: Exists}], containers: [{name: app, image: app, %[3]s}]}}}}`,
+		name, spec, container)
+}
+
+// deploy adds a workload that uses secret/web, starts sync, and waits for the first rollout.
+func (s *kubeScene) deploy(kind, spec string) {
+	s.t.Helper()
+	s.add(kind, "web", spec, webSecret)
+	s.start("secret/web NS")
+	s.waitState("secret/web", "running")
+}
+
+// playKubelet starts the containers of the namespace until the test ends. Each start reads the
+// pod's objects again. A container crashes if any value is "crash", and stays unready if any is
+// "hang". With "pull" its image is missing, and with "pending" its pod is never scheduled.
+func (s *kubeScene) playKubelet() {
+	ctx := s.t.Context()
+	settled, restarts := map[string]bool{}, map[string]int{}
+	for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
+		var pods struct {
+			Items []struct {
+				Metadata kubeMetadata `json:"metadata"`
+				Spec     struct {
+					Containers []struct {
+						EnvFrom []kubeSource `json:"envFrom"`
+					} `json:"containers"`
+				} `json:"spec"`
+			} `json:"items"`
+		}
+		s.api.do(ctx, "", "GET", s.api.collection("pod"), nil, &pods)
+		for _, p := range pods.Items {
+			uid, sources := p.Metadata.UID, p.Spec.Containers[0].EnvFrom
+			if settled[uid] || sources == nil {
+				continue
+			}
+			env, missing := kubeData{}, false
+			for _, source := range sources {
+				name := kubeName{kubeSecret, source.SecretRef.Name}
+				if name.name == "" {
+					name = kubeName{kubeConfigMap, source.ConfigMapRef.Name}
+				}
+				o, _ := s.api.getObject(ctx, name)
+				maps.Copy(env, o.data)
+				missing = missing || !o.exists()
+			}
+			has := func(word string) bool { return slices.Contains(slices.Collect(maps.Values(env)), word) }
+			waiting := func(reason string) kubeFields { return kubeFields{"waiting": kubeFields{"reason": reason}} }
+			now := time.Now().UTC().Format(time.RFC3339)
+			container := kubeFields{"name": "app", "image": "app", "imageID": "", "ready": false, "restartCount": restarts[uid]}
+			phase, ready, retry := "Running", "False", true
+			switch {
+			case has("pending"):
+				continue
+			case has("pull"):
+				phase, container["state"] = "Pending", waiting("ImagePullBackOff")
+			case missing || env["A"] == "": // every container needs A, as if through secretKeyRef
+				phase, container["state"] = "Pending", waiting("CreateContainerConfigError")
+			case has("crash"):
+				restarts[uid]++
+				container["state"] = waiting("CrashLoopBackOff")
+				container["lastState"] = kubeFields{"terminated": kubeFields{"exitCode": 3, "message": "private details"}}
+			default:
+				retry, container["state"] = false, kubeFields{"running": kubeFields{"startedAt": now}}
+				if !has("hang") {
+					ready, container["ready"] = "True", true
+				}
+			}
+			s.mu.Lock()
+			s.starts = append(s.starts, containerStart{p.Metadata.Name, uid, env})
+			s.mu.Unlock()
+			status := kubeFields{
+				"phase": phase, "containerStatuses": []any{container},
+				"conditions": []any{kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": now}},
+			}
+			err := s.api.do(ctx, "", "PATCH", s.api.collection("pod")+"/"+p.Metadata.Name+"/status", kubeFields{"status": status}, &struct{}{})
+			settled[uid] = err == nil && !retry
+		}
+	}
+}
+
+// poll is eventually, at a rate that the API server can bear.
+func (s *kubeScene) poll(f func() error) {
+	s.t.Helper()
+	eventually(s.t, waitTimeout, func() error {
+		err := f()
+		if err != nil {
+			time.Sleep(300 * time.Millisecond)
+		}
+		return err
+	})
+}
+
+// waitState waits until an object has seen the latest revision and its state matches a pattern. It
+// returns the state.
+func (s *kubeScene) waitState(object, pattern string) (state string) {
+	s.t.Helper()
+	s.poll(func() error {
+		state = "not listed"
+		latest := s.node.lastEvent(s.t, s.ns)
+		for _, item := range s.node.listAll(s.t, "/api/v1/namespaces/"+s.ns+"/programs", url.Values{}) {
+			var r programReport
+			if json.Unmarshal(item, &r) == nil && r.Name == object+"@"+s.ns && r.Seen == uint64(latest.Revision) {
+				state = r.describeState()
+			}
+		}
+		if !regexp.MustCompile("^" + pattern).MatchString(state) {
+			return fmt.Errorf("%s is %q, want %q", object, state, pattern)
+		}
+		return nil
+	})
+	return state
+}
+
+func (s *kubeScene) object(name string) kubeObject {
+	s.t.Helper()
+	kind, name, _ := strings.Cut(name, "/")
+	o, err := s.api.getObject(s.t.Context(), kubeName{kind, name})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return o
+}
+
+func (s *kubeScene) waitData(name string, want kubeData) {
+	s.t.Helper()
+	s.poll(func() error {
+		if got := s.object(name).data; !maps.Equal(got, want) {
+			return fmt.Errorf("%s holds %q, want %q", name, got, want)
+		}
+		return nil
+	})
+}
+
+// wantPods checks how many pods there are, and that each last started with these values. It returns
+// their UIDs.
+func (s *kubeScene) wantPods(count int, want kubeData) (uids []string) {
+	s.t.Helper()
+	var pods struct {
+		Items []kubePod `json:"items"`
+	}
+	if err := s.api.do(s.t.Context(), "", "GET", s.api.collection("pod")+"?labelSelector=app%3Dweb", nil, &pods); err != nil {
+		s.t.Fatal(err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	envs := map[string]kubeData{}
+	for _, start := range s.starts {
+		envs[start.uid] = start.env
+	}
+	for _, p := range pods.Items {
+		if uids = append(uids, p.Metadata.UID); !maps.Equal(envs[p.Metadata.UID], want) {
+			s.t.Errorf("%s runs with %q, want %q", p.Metadata.Name, envs[p.Metadata.UID], want)
+		}
+	}
+	if len(uids) != count {
+		s.t.Errorf("got %d pods, want %d", len(uids), count)
+	}
+	return uids
+}
+
+// wantSamePods checks that no pod has been replaced since wantPods returned uids.
+func (s *kubeScene) wantSamePods(uids []string, want kubeData) {
+	s.t.Helper()
+	if now := s.wantPods(len(uids), want); !slices.Equal(now, uids) {
+		s.t.Errorf("pods were replaced: %q, then %q", uids, now)
+	}
+}
+
+// change runs "confman VERB NS ARG..." with -wait, and checks its exit status and output.
+func (s *kubeScene) change(wantCode int, pattern, line string) {
+	s.t.Helper()
+	words := strings.Fields(line)
+	args := slices.Concat([]string{words[0], s.ns, "-wait", "90s"}, words[1:])
+	start := time.Now()
+	code, stdout, stderr := s.run("", args...)
+	s.t.Logf("%s: %v", line, time.Since(start).Round(100*time.Millisecond))
+	if out := stdout + stderr; code != wantCode || !regexp.MustCompile(pattern).MatchString(out) || strings.Contains(out, "private details") {
+		s.t.Fatalf("confman %q: got %d, %q; want %d and %s", args, code, out, wantCode, pattern)
+	}
+}
+
+// obey runs the kubectl command at the end of a report.
+func (s *kubeScene) obey(state string) {
+	s.t.Helper()
+	_, command, _ := strings.Cut(state, "kubectl ")
+	kubectl(s.t, strings.Fields(command)...)
+}
+
+func TestKubernetesSync(t *testing.T) {
+	optIn(t, "CONFMAN_KUBERNETES")
+	k := connectKubernetes(t)
+	shared := startCluster(t, 1, k.trusted, stableLeader).nodes[0]
+	one, two := kubeData{"A": "1"}, kubeData{"A": "2"}
+	const upToDate, crashed = "1 of 1", `failed: deployment/web, container app: exit status 3`
+
+	scenes := map[string]func(s *kubeScene){
+		"Deployment": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 3")
+			s.wantPods(3, one)
+			s.change(0, upToDate, "set A=2 -rollback")
+			pods := s.wantPods(3, two)
+
+			s.change(1, crashed+"; rolled back", "set A=crash -rollback")
+			s.waitState("secret/web", "running")
+			s.wantSamePods(pods, two)
+
+			// Without -rollback, sync restores the data itself.
+			s.change(1, crashed, "set A=crash")
+			s.waitData("secret/web", two)
+			s.change(0, upToDate, "set A=2")
+
+			// A new recipient, a reapplied manifest and a restart of sync replace no pod.
+			s.okWithStderr("", "", "share", s.ns, s.ns, newShell(s.t, adminKey).newAgeKey("age.key"), "-y")
+			manifest := filepath.Join(s.dir, "web.yaml")
+			writeFile(s.t, manifest, "---\n"+strings.ReplaceAll(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {replicas: 3, selector: {matchLabels: {app: web}},
+				template: {metadata: {labels: {app: web}}, spec: {tolerations: [{operator: Exists}], containers: [{name: app, image: app, `+webSecret+`}]}}}}`, "\t", " "))
+			for _, mode := range []string{"--server-side=false", "--server-side"} {
+				kubectl(s.t, "-n", s.ns, "apply", mode, "-f", manifest)
+			}
+			s.sync.stopSync()
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.wantSamePods(pods, two)
+		},
+
+		"missing key": func(s *kubeScene) {
+			s.mustRun("set", s.ns, "B=1")
+			s.deploy(kubeDeployment, "replicas: 1")
+			s.change(1, "container app: CreateContainerConfigError", "rm A")
+			s.waitData("secret/web", kubeData{"A": "1", "B": "1"})
+			s.change(0, upToDate, "set A=1")
+			s.change(0, upToDate, "rm B")
+			s.wantPods(1, one)
+		},
+
+		"progress deadline": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 1, progressDeadlineSeconds: 3")
+			s.change(1, "container app: not ready after 3s", "set A=hang")
+			s.waitData("secret/web", one)
+		},
+
+		"pods that do not start": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 1")
+			pods := s.wantPods(1, one)
+			s.change(1, "pending: secret/web.*rolled back", "set A=hang -wait 5s -rollback")
+			s.waitState("secret/web", "running")
+			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 1}")
+			for _, value := range []string{"pull", "pending"} {
+				s.change(1, "pending: secret/web", "set -wait 6s A="+value)
+				s.waitData("secret/web", kubeData{"A": value})
+				s.waitState("secret/web", "starting")
+			}
+			s.change(0, upToDate, "set A=1")
+			s.wantSamePods(pods, one)
+		},
+
+		"StatefulSet": func(s *kubeScene) {
+			s.deploy(kubeStatefulSet, "replicas: 2")
+			s.change(0, upToDate, "set A=2")
+			s.wantPods(2, two)
+			s.mustRun("set", s.ns, "A=hang")
+			s.poll(func() error {
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				if last := s.starts[len(s.starts)-1]; last.env["A"] != "hang" {
+					return fmt.Errorf("the last start is %v", last)
+				}
+				return nil
+			})
+			s.mustRun("set", s.ns, "A=2")
+			s.obey(s.waitState("secret/web", "failed: statefulset/web .* delete pod web-1$"))
+			s.waitState("secret/web", "running")
+			s.wantPods(2, two)
+		},
+
+		"DaemonSet": func(s *kubeScene) {
+			for _, name := range []string{s.ns + "-1", s.ns + "-2"} {
+				s.send("POST", "/api/v1/nodes", `metadata: {name: %s, labels: {confman-test: "true"}}`, name)
+				defer s.send("DELETE", "/api/v1/nodes/"+name, "")
+			}
+			s.deploy(kubeDaemonSet, "minReadySeconds: 0")
+			s.change(0, upToDate, "set A=2")
+			s.wantPods(2, two)
+			s.change(1, "daemonset/web, container app: exit status 3; rolled back", "set A=crash -rollback")
+			s.waitState("secret/web", "running")
+			s.wantPods(2, two)
+		},
+
+		"two objects": func(s *kubeScene) {
+			s.mustRun("set", s.ns, "B=1")
+			s.add(kubeDeployment, "web", "replicas: 2", `envFrom: [{secretRef: {name: web}}, {configMapRef: {name: web}}]`)
+			s.start("secret/web -allow NS=A NS", "configmap/web -allow NS=B NS")
+			s.waitState("secret/web", "running")
+			s.waitState("configmap/web", "running")
+			s.change(0, "2 of 2", "set A=2 B=2")
+			pods := s.wantPods(2, kubeData{"A": "2", "B": "2"})
+			s.change(1, "configmap/web@\\S+ "+crashed, "set B=crash -rollback")
+			s.waitState("configmap/web", "running")
+			s.wantSamePods(pods, kubeData{"A": "2", "B": "2"})
+		},
+
+		"left alone": func(s *kubeScene) {
+			s.add(kubeStatefulSet, "web", "replicas: 1, updateStrategy: {type: OnDelete}", webSecret)
+			s.add(kubeDeployment, "paused", "replicas: 1, paused: true", webSecret)
+			s.add(kubeDeployment, "db", "replicas: 1", `envFrom: [{secretRef: {name: db}}]`)
+			s.start("secret/web NS", "secret/db -no-restart NS")
+			s.mustRun("set", s.ns, "A=2")
+			for _, name := range []string{"secret/web", "secret/db"} {
+				s.waitState(name, "next-start")
+				s.waitData(name, two)
+			}
+			if all := kubectl(s.t, "-n", s.ns, "get", "deployments,statefulsets", "-o", "json"); strings.Contains(all, "secret.confman/") {
+				s.t.Errorf("a workload was annotated: %s", all)
+			}
+		},
+
+		"invalid settings": func(s *kubeScene) {
+			certFile, keyFile := writeCertificate(s.t, s.t.TempDir(), 1)
+			_, otherKey := writeCertificate(s.t, s.t.TempDir(), 2)
+			s.mustRun("set", s.ns, "-f", "crt="+certFile)
+			s.okWithStderr("", text(s.t, keyFile), "set", s.ns, "-secret", "key")
+			s.mustRun("set", s.ns+"-base", "BASE=1", "keystore_BASE64=/u0=")
+			s.start("secret/tls -file crt=tls.crt -file key=tls.key NS", "secret/web NS-base,NS", "configmap/secrets NS",
+				"configmap/binary -file keystore_BASE64=keystore -file A=a NS-base,NS",
+				"secret/missing -file B=b NS", "secret/empty -allow NS=B NS")
+			for object, state := range map[string]string{
+				"secret/tls": "running", "secret/web": "running", "configmap/binary": "running",
+				"configmap/secrets": "failed: .*ConfigMap", "secret/missing": "failed: .*needs B", "secret/empty": "failed: .*no settings",
+			} {
+				if s.waitState(object, state); s.object(object).exists() != (state == "running") {
+					s.t.Errorf("%s is %s, and exists = %v", object, state, s.object(object).exists())
+				}
+			}
+			s.waitData("configmap/binary", kubeData{"keystore": "\xfe\xed", "a": "1"})
+			if typ := s.send("GET", "secret/tls", "")["type"]; typ != "kubernetes.io/tls" {
+				s.t.Errorf("got the type %v", typ)
+			}
+
+			wantUnwritten := func(object, reason string, change func()) {
+				before := s.object(object).metadata.ResourceVersion
+				change()
+				if s.waitState(object, "failed: .*"+reason); s.object(object).metadata.ResourceVersion != before {
+					s.t.Errorf("%s was written despite: %s", object, reason)
+				}
+			}
+			wantUnwritten("secret/tls", "its private key", func() { s.okWithStderr("", text(s.t, otherKey), "set", s.ns, "-secret", "key") })
+			s.waitState("secret/web", "running")
+			wantUnwritten("secret/web", "DB_HOST", func() { s.node.patch(s.t, s.ns, `{"db/host": "1", "db.host": "2"}`) })
+			wantUnwritten("secret/web", "decrypt", func() {
+				s.pod.replaceFile("confman-age.key", text(s.t, s.otherAgeKey()))
+				s.node.delete(s.t, s.ns, "db.host")
+			})
+			s.pod.replaceFile("confman-age.key", text(s.t, filepath.Join(s.dir, "age.key")))
+			s.waitState("secret/web", "running")
+			wantUnwritten("secret/web", "another layer", func() { s.okWithStderr("", "", "rm", s.ns+"-base", "-y") })
+		},
+
+		"foreign, edited and deleted": func(s *kubeScene) {
+			s.send("POST", "secret", `{metadata: {name: web, labels: {team: shop}}, stringData: {A: old, B: old}}`)
+			s.add(kubeDeployment, "web", "replicas: 1", webSecret)
+			s.start("secret/web NS")
+			state := s.waitState("secret/web", "failed: .*kubectl .* annotate")
+			s.waitData("secret/web", kubeData{"A": "old", "B": "old"})
+			s.obey(state)
+			s.waitState("secret/web", "running")
+			pods := s.wantPods(1, one)
+			if s.object("secret/web").metadata.Labels["team"] != "shop" {
+				s.t.Error("the label is gone")
+			}
+
+			s.send("PATCH", "secret/web", `stringData: {A: edited, B: added}`)
+			s.waitData("secret/web", one)
+			s.wantSamePods(pods, one)
+
+			s.send("DELETE", "secret/web", "")
+			s.sync.waitForLog(`(?s)created .*is up to date`)
+			if now := s.wantPods(1, one); slices.Equal(now, pods) {
+				s.t.Error("the pod was not replaced")
+			}
+		},
+
+		"refusals": func(s *kubeScene) {
+			for _, key := range []string{"big1", "big2"} {
+				s.node.put(s.t, s.ns+"-big", key, strings.Repeat("x", 600_000))
+			}
+			s.send("POST", "secret", `{metadata: {name: frozen, annotations: {confman/owner: confman-sync}}, immutable: true}`)
+			s.send("POST", "resourcequota", `{metadata: {name: none}, spec: {hard: {configmaps: 0}}}`)
+			s.start("secret/big -file big1=a -file big2=b NS-big,NS", "secret/frozen NS", "configmap/quota NS", "secret/web NS")
+			const seeLog = "[A-Za-z ]+; see the log of confman sync$"
+			s.waitState("secret/big", "failed: .* 422"+seeLog)
+			s.waitState("secret/frozen", "failed: .* 422"+seeLog)
+			s.waitState("configmap/quota", "failed: .* 403"+seeLog)
+			s.sync.waitForLog("immutable")
+			s.waitState("secret/web", "running")
+			s.send("DELETE", "resourcequota/none", "")
+			s.waitState("configmap/quota", "running")
+
+			kubectl(s.t, "-n", s.ns, "delete", "rolebinding", "confman-sync")
+			s.mustRun("set", s.ns, "A=2")
+			s.waitState("secret/web", "failed: .* 403"+seeLog)
+			kubectl(s.t, "-n", s.ns, "apply", "-f", "deploy/sync.yaml")
+			s.waitState("secret/web", "running")
+			s.waitData("secret/web", two)
+		},
+
+		"transient errors": func(s *kubeScene) {
+			// The proxy fails the first writes. A status of 0 stands for a timeout.
+			faults := []int{http.StatusConflict, http.StatusTooManyRequests, http.StatusServiceUnavailable, 0}
+			var patches atomic.Int32
+			target, _ := url.Parse(k.admin.url)
+			forward := httputil.NewSingleHostReverseProxy(target)
+			forward.Transport = k.admin.http.Transport
+			release := make(chan struct{})
+			proxy := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if r.Method != http.MethodPatch || int(patches.Add(1)) > len(faults) {
+					forward.ServeHTTP(w, r)
+				} else if status := faults[patches.Load()-1]; status != 0 {
+					w.WriteHeader(status)
+				} else {
+					<-release
+				}
+			}))
+			s.t.Cleanup(proxy.Close)
+			defer close(release)
+			s.pod.useKubernetes(proxy.Listener.Addr().String(), proxy.Certificate(), s.ns, s.token())
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.change(0, upToDate, "set A=2 -rollback")
+			s.waitData("secret/web", two)
+			s.sync.waitForLog("(?s)429.*503.*Timeout")
+		},
+
+		"rotated tokens": func(s *kubeScene) {
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.pod.replaceFile("token", s.token("https://elsewhere.example.com"))
+			s.mustRun("set", s.ns, "A=2")
+			s.sync.waitForLog("401")
+			s.waitState("secret/web", "starting")
+			s.pod.replaceFile("token", s.token())
+			s.waitState("secret/web", "running")
+
+			s.pod.replaceFile("confman-token", s.token("https://elsewhere.example.com"))
+			s.mustRun("set", s.ns, "A=3") // ends the long poll
+			s.sync.waitForLog("audience")
+			s.waitData("secret/web", kubeData{"A": "3"})
+			s.mustRun("set", s.ns, "A=4")
+			s.pod.replaceFile("confman-token", s.token(clusterURL))
+			s.waitData("secret/web", kubeData{"A": "4"})
+			if n := strings.Count(s.sync.errorOutput(), "audience is"); n != 1 {
+				s.t.Errorf("the rejection was logged %d times", n)
+			}
+		},
+
+		"Confman is down": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 1")
+			s.node.stop()
+			s.sync.waitForLog("cannot reach")
+			s.send("DELETE", "secret/web", "")
+			s.waitData("secret/web", one)
+
+			// Nor does a new process touch the object, so pods still start.
+			s.sync.stopSync()
+			s.start("secret/web NS")
+			s.sync.waitForLog("cannot reach")
+			s.send("PATCH", "deployment/web", "spec: {replicas: 2}")
+			kubectl(s.t, "-n", s.ns, "wait", "deployment/web", "--for", "jsonpath={.status.availableReplicas}=2", "--timeout", "2m")
+			if log := s.sync.errorOutput(); strings.Count(log, "\n") != 1 {
+				s.t.Errorf("want one line in the log: %s", log)
+			}
+			s.node.start()
+			s.poll(s.node.checkReady)
+			s.waitState("secret/web", "running")
+			s.change(0, upToDate, "set A=2")
+			s.wantPods(2, two)
+		},
+
+		"sync restarts": func(s *kubeScene) {
+			restart := func(changes ...string) {
+				s.sync.stopSync()
+				for _, change := range changes {
+					s.mustRun("set", s.ns, change)
+				}
+				s.start("secret/web NS")
+			}
+			s.deploy(kubeDeployment, "replicas: 2")
+			restart("A=2")
+			s.waitState("secret/web", "running")
+			pods := s.wantPods(2, two)
+
+			// A rejected change is tried again.
+			s.change(1, crashed, "set A=crash")
+			s.sync.waitForLog("(?s)restoring.*is up to date")
+			restart()
+			s.sync.waitForLog("(?s)restoring.*is up to date")
+			s.waitData("secret/web", two)
+
+			// In mid-rollout, only a rollback restores the previous data.
+			s.mustRun("set", s.ns, "A=hang")
+			s.sync.waitForLog("(?s)is up to date.*restarting")
+			restart()
+			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 1}")
+			s.waitState("secret/web", "failed: .*not ready")
+			s.waitData("secret/web", kubeData{"A": "hang"})
+			s.change(0, upToDate, "set A=2")
+			s.wantSamePods(pods, two)
+		},
+	}
+
+	// The scenes mostly wait, so they all run at once, whatever -parallel is.
+	var all sync.WaitGroup
+	for name, play := range scenes {
+		all.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				n := shared
+				if name == "Confman is down" {
+					n = startCluster(t, 1, k.trusted, stableLeader).nodes[0]
+				}
+				play(k.newScene(t, n))
+			})
+		})
+	}
+	all.Wait()
+}
+
+// otherAgeKey returns the file of a private key that is not a recipient.
+func (s *kubeScene) otherAgeKey() string {
+	other := newShell(s.t, adminKey, s.node)
+	other.newAgeKey("age.key")
+	return filepath.Join(other.dir, "age.key")
+}

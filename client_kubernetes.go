@@ -1,0 +1,502 @@
+// This file is the Kubernetes client of "confman sync": a few plain HTTP calls within one Kubernetes
+// namespace, and the fields of the API's objects that sync reads.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-json-experiment/json"
+)
+
+// serviceAccountDir is where the kubelet mounts a pod's token, ca.crt and namespace.
+const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
+
+// The kinds of object, as kubectl spells them. The API's resources add an s.
+const (
+	kubeSecret      = "secret"
+	kubeConfigMap   = "configmap"
+	kubeDeployment  = "deployment"
+	kubeStatefulSet = "statefulset"
+	kubeDaemonSet   = "daemonset"
+)
+
+// A kubeClient acts as a service account in its Kubernetes namespace. It is safe for concurrent use.
+type kubeClient struct {
+	http      *http.Client
+	url       string
+	tokenFile string // read for each request, because the kubelet rotates it
+	namespace string
+	account   string // the name of the service account
+	identity  string // differs between accounts, namespaces and clusters
+}
+
+// newKubeClient returns a client for the cluster that this process runs in.
+func newKubeClient(dir string) (*kubeClient, error) {
+	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
+	if host == "" || port == "" {
+		return nil, errors.New("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set; run sync in a pod, as deploy/sync.yaml does")
+	}
+	k := &kubeClient{url: "https://" + net.JoinHostPort(host, port), tokenFile: filepath.Join(dir, "token")}
+	token, tokenErr := os.ReadFile(k.tokenFile)
+	namespace, namespaceErr := os.ReadFile(filepath.Join(dir, "namespace"))
+	certs, certErr := readCertificates(filepath.Join(dir, "ca.crt"))
+	if err := cmp.Or(tokenErr, namespaceErr, certErr); err != nil {
+		return nil, fmt.Errorf("cannot read the service account: %w; is automountServiceAccountToken off?", err)
+	}
+	k.namespace, k.account = strings.TrimSpace(string(namespace)), serviceAccountOf(strings.TrimSpace(string(token)))
+	if k.account == "" {
+		return nil, fmt.Errorf("%s is not the token of a service account", k.tokenFile)
+	}
+
+	k.identity = fmt.Sprintf("%s %s %x", k.namespace, k.account, certs[0].RawSubjectPublicKeyInfo)
+
+	roots := x509.NewCertPool()
+	for _, cert := range certs {
+		roots.AddCert(cert)
+	}
+	k.http = &http.Client{
+		// This transport uses no proxy, and no HTTP/2, which would reuse a dead connection.
+		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 16},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Timeout:       failoverTimeout,
+	}
+	return k, nil
+}
+
+// serviceAccountOf returns the name of a token's service account, or "". It verifies nothing.
+func serviceAccountOf(token string) string {
+	jws, err := jose.ParseSignedCompact(token, jwtAlgorithms)
+	if err != nil {
+		return ""
+	}
+	claims, _ := parseTokenClaims(jws.UnsafePayloadWithoutVerification())
+	qualified, ok := strings.CutPrefix(claims.value("sub"), "system:serviceaccount:")
+	if !ok {
+		return ""
+	}
+	_, name, _ := strings.Cut(qualified, ":")
+	return name
+}
+
+// A kubeError is an error response of the API server.
+type kubeError struct {
+	action  string // such as "update secret/web"
+	status  int
+	message string // only for the log, because an admission webhook may quote the data
+}
+
+func (e *kubeError) Error() string { return e.summary() + ": " + e.message }
+
+func (e *kubeError) summary() string {
+	return fmt.Sprintf("cannot %s: Kubernetes returned %d %s", e.action, e.status, http.StatusText(e.status))
+}
+
+// isRefusal reports whether the request will keep failing until someone changes the permissions,
+// the quota or the object.
+func (e *kubeError) isRefusal() bool {
+	return slices.Contains([]int{
+		http.StatusBadRequest, http.StatusForbidden, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity,
+	}, e.status)
+}
+
+// isConflict reports whether the object has changed since it was read.
+func (e *kubeError) isConflict() bool { return e.status == http.StatusConflict }
+
+// kubeFields is the body of a write. In a merge patch, nil deletes a field.
+type kubeFields = map[string]any
+
+// do sends a request for a path below the namespace, and decodes the response into result.
+func (k *kubeClient) do(ctx context.Context, action, method, path string, body kubeFields, result any) error {
+	token, err := os.ReadFile(k.tokenFile)
+	if err != nil {
+		return fmt.Errorf("cannot %s: %w", action, err)
+	}
+	var content []byte
+	if body != nil {
+		path += "?fieldManager=confman"
+		if content, err = json.Marshal(body); err != nil {
+			return err
+		}
+	}
+	req, err := http.NewRequestWithContext(ctx, method, k.url+path, bytes.NewReader(content))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+	req.Header.Set("Content-Type", "application/json")
+	if method == http.MethodPatch {
+		req.Header.Set("Content-Type", "application/merge-patch+json")
+	}
+	resp, err := k.http.Do(req)
+	if err != nil {
+		return fmt.Errorf("cannot %s: cannot reach Kubernetes: %w", action, networkCause(err))
+	}
+	defer resp.Body.Close()
+
+	if resp.StatusCode >= 300 {
+		var status struct {
+			Message string `json:"message"`
+		}
+		json.UnmarshalRead(io.LimitReader(resp.Body, 1<<20), &status) // a proxy's page has no message
+		return &kubeError{action, resp.StatusCode, cmp.Or(status.Message, "no details")}
+	}
+	if err := json.UnmarshalRead(resp.Body, result); err != nil {
+		return fmt.Errorf("cannot %s: cannot read the response: %w", action, err)
+	}
+	return nil
+}
+
+// collection returns the path of the objects of a kind.
+func (k *kubeClient) collection(kind string) string {
+	group := "/api/v1"
+	if slices.Contains(workloadKinds, kind) {
+		group = "/apis/apps/v1"
+	}
+	return group + "/namespaces/" + k.namespace + "/" + kind + "s"
+}
+
+type kubeMetadata struct {
+	Name              string            `json:"name"`
+	UID               string            `json:"uid"`
+	ResourceVersion   string            `json:"resourceVersion"`
+	Generation        int64             `json:"generation"`
+	DeletionTimestamp time.Time         `json:"deletionTimestamp"`
+	Labels            map[string]string `json:"labels"`
+	Annotations       map[string]string `json:"annotations"`
+	OwnerReferences   []kubeOwner       `json:"ownerReferences"`
+}
+
+type kubeOwner struct {
+	Kind       string `json:"kind"`
+	Name       string `json:"name"`
+	Controller bool   `json:"controller"`
+}
+
+// controller returns the owner that manages the object, or the zero value.
+func (m kubeMetadata) controller() kubeOwner {
+	for _, owner := range m.OwnerReferences {
+		if owner.Controller {
+			return owner
+		}
+	}
+	return kubeOwner{}
+}
+
+// A kubeName identifies an object in the namespace.
+type kubeName struct{ kind, name string }
+
+func (n kubeName) String() string { return n.kind + "/" + n.name }
+
+// kubeData is the content of a Secret or ConfigMap. Values may be binary.
+type kubeData map[string]string
+
+// A kubeObject is a Secret or ConfigMap. The zero value is one that does not exist.
+type kubeObject struct {
+	metadata kubeMetadata
+	data     kubeData
+}
+
+func (o kubeObject) exists() bool { return o.metadata.UID != "" }
+
+// getObject reads a Secret or ConfigMap.
+func (k *kubeClient) getObject(ctx context.Context, n kubeName) (kubeObject, error) {
+	o, err := k.doObject(ctx, "read", http.MethodGet, n, nil)
+	if e, ok := errors.AsType[*kubeError](err); ok && e.status == http.StatusNotFound {
+		return kubeObject{}, nil
+	}
+	return o, err
+}
+
+// createObject creates a Secret or ConfigMap. A Secret's type, which can never change, follows from
+// its keys.
+func (k *kubeClient) createObject(ctx context.Context, n kubeName, annotations kubeFields, data kubeData) (kubeObject, error) {
+	body := dataFields(n.kind, nil, data)
+	body["metadata"] = kubeFields{"name": n.name, "annotations": annotations}
+	if _, isDocker := data[".dockerconfigjson"]; n.kind == kubeSecret && data.isTLS() {
+		body["type"] = "kubernetes.io/tls"
+	} else if n.kind == kubeSecret && isDocker {
+		body["type"] = "kubernetes.io/dockerconfigjson"
+	}
+	return k.doObject(ctx, "create", http.MethodPost, n, body)
+}
+
+func (d kubeData) isTLS() bool {
+	_, hasCert := d["tls.crt"]
+	_, hasKey := d["tls.key"]
+	return hasCert && hasKey
+}
+
+// replaceData replaces all data of an object, unless it has changed since it was read. Server-side
+// apply cannot do that, because it leaves the keys of other field managers.
+func (k *kubeClient) replaceData(ctx context.Context, n kubeName, old kubeObject, data kubeData) (kubeObject, error) {
+	body := dataFields(n.kind, old.data, data)
+	body["metadata"] = kubeFields{"resourceVersion": old.metadata.ResourceVersion}
+	return k.doObject(ctx, "update", http.MethodPatch, n, body)
+}
+
+// dataFields returns the fields that turn old into data.
+func dataFields(kind string, old, data kubeData) kubeFields {
+	text, binary := kubeFields{}, kubeFields{}
+	for key := range old {
+		text[key], binary[key] = nil, nil
+	}
+	for key, value := range data {
+		if kind == kubeConfigMap && utf8.ValidString(value) {
+			text[key] = value
+		} else {
+			binary[key] = []byte(value)
+		}
+	}
+	if kind == kubeSecret {
+		return kubeFields{"data": binary}
+	}
+	return kubeFields{"data": text, "binaryData": binary}
+}
+
+// doObject sends a request whose response is a Secret or ConfigMap.
+func (k *kubeClient) doObject(ctx context.Context, verb, method string, n kubeName, body kubeFields) (kubeObject, error) {
+	var secret struct {
+		Metadata kubeMetadata      `json:"metadata"`
+		Data     map[string][]byte `json:"data"`
+	}
+	var configMap struct {
+		Metadata   kubeMetadata      `json:"metadata"`
+		Data       map[string]string `json:"data"`
+		BinaryData map[string][]byte `json:"binaryData"`
+	}
+	path := k.collection(n.kind)
+	if method != http.MethodPost {
+		path += "/" + n.name
+	}
+
+	o := kubeObject{data: kubeData{}}
+	var binary map[string][]byte
+	var err error
+	if n.kind == kubeSecret {
+		err = k.do(ctx, verb+" "+n.String(), method, path, body, &secret)
+		o.metadata, binary = secret.Metadata, secret.Data
+	} else {
+		err = k.do(ctx, verb+" "+n.String(), method, path, body, &configMap)
+		o.metadata, binary = configMap.Metadata, configMap.BinaryData
+		maps.Copy(o.data, configMap.Data)
+	}
+	for key, value := range binary {
+		o.data[key] = string(value)
+	}
+	return o, err
+}
+
+var workloadKinds = []string{kubeDeployment, kubeStatefulSet, kubeDaemonSet}
+
+// A kubeWorkload is a Deployment, StatefulSet or DaemonSet. Each has only some of these fields.
+type kubeWorkload struct {
+	kind     string
+	Metadata kubeMetadata `json:"metadata"`
+	Spec     struct {
+		Replicas                int  `json:"replicas"`
+		Paused                  bool `json:"paused"`
+		ProgressDeadlineSeconds int  `json:"progressDeadlineSeconds"`
+		Selector                struct {
+			MatchLabels map[string]string `json:"matchLabels"`
+		} `json:"selector"`
+		UpdateStrategy struct {
+			Type          string `json:"type"`
+			RollingUpdate struct {
+				Partition int `json:"partition"`
+			} `json:"rollingUpdate"`
+		} `json:"updateStrategy"`
+		Template struct {
+			Metadata kubeMetadata `json:"metadata"`
+			Spec     podSpec      `json:"spec"`
+		} `json:"template"`
+	} `json:"spec"`
+	Status struct {
+		ObservedGeneration     int64          `json:"observedGeneration"`
+		Replicas               int            `json:"replicas"`
+		UpdatedReplicas        int            `json:"updatedReplicas"`
+		AvailableReplicas      int            `json:"availableReplicas"`
+		DesiredNumberScheduled int            `json:"desiredNumberScheduled"`
+		UpdatedNumberScheduled int            `json:"updatedNumberScheduled"`
+		NumberAvailable        int            `json:"numberAvailable"`
+		Conditions             kubeConditions `json:"conditions"`
+	} `json:"status"`
+}
+
+func (w kubeWorkload) String() string { return w.kind + "/" + w.Metadata.Name }
+
+type kubeConditions []kubeCondition
+
+type kubeCondition struct {
+	Type               string    `json:"type"`
+	Status             string    `json:"status"`
+	LastTransitionTime time.Time `json:"lastTransitionTime"`
+}
+
+// get returns the condition of a type, or the zero value.
+func (all kubeConditions) get(typ string) kubeCondition {
+	if i := slices.IndexFunc(all, func(c kubeCondition) bool { return c.Type == typ }); i >= 0 {
+		return all[i]
+	}
+	return kubeCondition{}
+}
+
+// A podSpec holds the places from which a container reads a Secret or ConfigMap.
+type podSpec struct {
+	InitContainers []podContainer `json:"initContainers"`
+	Containers     []podContainer `json:"containers"`
+	Volumes        []struct {
+		kubeSource
+		Projected struct {
+			Sources []kubeSource `json:"sources"`
+		} `json:"projected"`
+	} `json:"volumes"`
+}
+
+type podContainer struct {
+	EnvFrom []kubeSource `json:"envFrom"`
+	Env     []struct {
+		ValueFrom kubeSource `json:"valueFrom"`
+	} `json:"env"`
+}
+
+// A kubeSource is the union of the API's ways to refer to a Secret or ConfigMap.
+type kubeSource struct {
+	Secret          kubeReference `json:"secret"`
+	SecretRef       kubeReference `json:"secretRef"`
+	SecretKeyRef    kubeReference `json:"secretKeyRef"`
+	ConfigMap       kubeReference `json:"configMap"`
+	ConfigMapRef    kubeReference `json:"configMapRef"`
+	ConfigMapKeyRef kubeReference `json:"configMapKeyRef"`
+}
+
+type kubeReference struct {
+	Name       string `json:"name"`
+	SecretName string `json:"secretName"` // in a volume
+}
+
+// uses reports whether any container gets variables or files from an object.
+func (p podSpec) uses(n kubeName) bool {
+	var sources []kubeSource
+	for _, c := range slices.Concat(p.InitContainers, p.Containers) {
+		sources = append(sources, c.EnvFrom...)
+		for _, variable := range c.Env {
+			sources = append(sources, variable.ValueFrom)
+		}
+	}
+	for _, v := range p.Volumes {
+		sources = append(append(sources, v.kubeSource), v.Projected.Sources...)
+	}
+	return slices.ContainsFunc(sources, func(s kubeSource) bool {
+		if n.kind == kubeSecret {
+			return n.name == cmp.Or(s.Secret.SecretName, s.Secret.Name, s.SecretRef.Name, s.SecretKeyRef.Name)
+		}
+		return n.name == cmp.Or(s.ConfigMap.Name, s.ConfigMapRef.Name, s.ConfigMapKeyRef.Name)
+	})
+}
+
+// workloadsUsing lists the workloads whose pod template refers to an object.
+func (k *kubeClient) workloadsUsing(ctx context.Context, n kubeName) (users []kubeWorkload, err error) {
+	for _, kind := range workloadKinds {
+		var list struct {
+			Items []kubeWorkload `json:"items"`
+		}
+		if err := k.do(ctx, "list "+kind+"s", http.MethodGet, k.collection(kind), nil, &list); err != nil {
+			return nil, err
+		}
+		for _, w := range list.Items {
+			if w.kind = kind; w.Spec.Template.Spec.uses(n) && w.Metadata.DeletionTimestamp.IsZero() {
+				users = append(users, w)
+			}
+		}
+	}
+	return users, nil
+}
+
+// annotate sets an annotation of a workload, unless the workload has changed since it was read. If
+// inTemplate is not empty, the same patch gives the pod template that value, which restarts the pods.
+func (k *kubeClient) annotate(ctx context.Context, w kubeWorkload, key, value, inTemplate string) error {
+	patch := kubeFields{"metadata": kubeFields{"resourceVersion": w.Metadata.ResourceVersion, "annotations": kubeFields{key: value}}}
+	if inTemplate != "" {
+		patch["spec"] = kubeFields{"template": kubeFields{"metadata": kubeFields{"annotations": kubeFields{key: inTemplate}}}}
+	}
+	return k.do(ctx, "update "+w.String(), http.MethodPatch, k.collection(w.kind)+"/"+w.Metadata.Name, patch, &struct{}{})
+}
+
+type kubePod struct {
+	Metadata kubeMetadata `json:"metadata"`
+	Status   struct {
+		Phase                 string            `json:"phase"`
+		Conditions            kubeConditions    `json:"conditions"`
+		InitContainerStatuses []containerStatus `json:"initContainerStatuses"`
+		ContainerStatuses     []containerStatus `json:"containerStatuses"`
+	} `json:"status"`
+}
+
+func (p kubePod) containers() []containerStatus {
+	return slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
+}
+
+type containerStatus struct {
+	Name         string         `json:"name"`
+	Ready        bool           `json:"ready"`
+	RestartCount int            `json:"restartCount"`
+	State        containerState `json:"state"`
+	LastState    containerState `json:"lastState"`
+}
+
+// A containerState omits the messages, which may quote a secret.
+type containerState struct {
+	Waiting struct {
+		Reason string `json:"reason"`
+	} `json:"waiting"`
+	Running *struct {
+		StartedAt time.Time `json:"startedAt"`
+	} `json:"running"`
+	Terminated *struct {
+		ExitCode int `json:"exitCode"`
+	} `json:"terminated"`
+}
+
+// podsOf lists the pods of a workload, except those that are being deleted or were evicted.
+func (k *kubeClient) podsOf(ctx context.Context, w kubeWorkload) ([]kubePod, error) {
+	var selector []string
+	for name, value := range w.Spec.Selector.MatchLabels {
+		selector = append(selector, name+"="+value)
+	}
+	slices.Sort(selector)
+	var list struct {
+		Items []kubePod `json:"items"`
+	}
+	path := k.collection("pod") + "?labelSelector=" + url.QueryEscape(strings.Join(selector, ","))
+	err := k.do(ctx, "list pods", http.MethodGet, path, nil, &list)
+
+	// Selectors may overlap, so check the owner too.
+	return slices.DeleteFunc(list.Items, func(p kubePod) bool {
+		kind, name := w.kind, w.Metadata.Name
+		if kind == kubeDeployment {
+			kind, name = "replicaset", name+"-"+p.Metadata.Labels["pod-template-hash"]
+		}
+		owner := p.Metadata.controller()
+		isOwned := strings.EqualFold(owner.Kind, kind) && owner.Name == name
+		return !isOwned || !p.Metadata.DeletionTimestamp.IsZero() || p.Status.Phase == "Failed"
+	}), err
+}
