@@ -400,6 +400,32 @@ func TestKubernetesSync(t *testing.T) {
 			s.wantSamePods(pods, two)
 		},
 
+		"first change fails": func(s *kubeScene) {
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.add(kubeDeployment, "web", "replicas: 2", webSecret)
+			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
+			pods := s.wantPods(2, one)
+			s.change(1, crashed+"; rolled back", "set A=crash -rollback")
+			s.waitState("secret/web", "running")
+			s.wantSamePods(pods, one)
+			if managers := fmt.Sprint(s.send("GET", "secret/web", "")["metadata"]); !strings.Contains(managers, "manager:confman ") {
+				s.t.Errorf("the field manager is not confman: %s", managers)
+			}
+		},
+
+		// The printed command stores each file once, also when it replaces the Secret.
+		"init": func(s *kubeScene) {
+			for range 2 {
+				_, _, steps := s.run("", "init", "-kubernetes", "-namespace", s.ns)
+				runOrFail(s.t, "sh", "-c", "cd "+s.dir+" && "+found(steps, `(kubectl .* create secret .*)`)[0])
+				stored := s.object("secret/confman")
+				if stored.data["api.crt"] != text(s.t, filepath.Join(s.dir, "api.crt")) || stored.metadata.Annotations != nil {
+					s.t.Errorf("after %s, got the certificate %s and the annotations %v", steps, stored.data["api.crt"], stored.metadata.Annotations)
+				}
+			}
+		},
+
 		"missing key": func(s *kubeScene) {
 			s.mustRun("set", s.ns, "B=1")
 			s.deploy(kubeDeployment, "replicas: 1")

@@ -55,6 +55,7 @@ func (o kubeObject) version() string {
 // A workloadRollout is what sync remembers about a workload from a change to the end of its rollout.
 type workloadRollout struct {
 	fallback   kubeData  // what the workload was healthy with; nil if it was not, or that is unknown
+	unmarked   bool      // its pod template had no version then
 	rolledBack bool      // the data has returned to fallback
 	began      time.Time // when the template last changed
 	stable     time.Time // since when the rollout is complete, with no restart; zero if it is not
@@ -151,19 +152,21 @@ func (s *syncer) prepareWorkloads(ctx context.Context, old kubeObject) error {
 	if err != nil {
 		return err
 	}
+	key := s.versionAnnotation()
 	for _, w := range workloads {
-		recorded := w.Metadata.Annotations[s.versionAnnotation()]
+		recorded := w.Metadata.Annotations[key]
 		if !w.isRestartable() || recorded != "" && recorded != old.version() {
 			continue
 		}
 		if recorded == "" {
-			if err := s.kube.annotate(ctx, w, s.versionAnnotation(), old.version(), ""); err != nil {
+			if err := s.kube.annotate(ctx, w, key, old.version(), nil); err != nil {
 				return err
 			}
 		}
 		delete(s.rollouts, w.Metadata.UID)
 		if w.isHealthy() {
-			s.rolloutOf(w).fallback = old.data
+			r := s.rolloutOf(w)
+			r.fallback, r.unmarked = old.data, w.Spec.Template.Metadata.Annotations[key] == ""
 		}
 	}
 	return nil
@@ -177,12 +180,18 @@ func (s *syncer) advanceWorkload(ctx context.Context, w kubeWorkload, object kub
 	case recorded == version:
 		return running, nil
 	case recorded == "" && !changed:
-		return running, s.kube.annotate(ctx, w, key, version, "")
+		return running, s.kube.annotate(ctx, w, key, version, nil)
 	case recorded != version+rollingSuffix:
 		r := s.rolloutOf(w)
 		r.began, r.stable = time.Now(), time.Time{}
-		r.rolledBack = r.rolledBack || maps.Equal(r.fallback, object.data)
-		err := s.kube.annotate(ctx, w, key, version+rollingSuffix, version)
+		template := kubeFields{key: version}
+		if maps.Equal(r.fallback, object.data) {
+			r.rolledBack = true
+			if r.unmarked { // only the very same template keeps the old pods
+				template[key] = nil
+			}
+		}
+		err := s.kube.annotate(ctx, w, key, version+rollingSuffix, template)
 		if err == nil {
 			s.warn("restarting %s", w)
 		}
@@ -227,7 +236,7 @@ func (s *syncer) advanceWorkload(ctx context.Context, w kubeWorkload, object kub
 	if time.Since(r.stable) < s.healthy {
 		return starting, nil
 	}
-	if err := s.kube.annotate(ctx, w, key, version, ""); err != nil {
+	if err := s.kube.annotate(ctx, w, key, version, nil); err != nil {
 		return starting, err
 	}
 	s.warn("%s is up to date", w)

@@ -325,8 +325,8 @@ func TestSyncInvalidSettings(t *testing.T) {
 	t.Parallel()
 	certFile, _ := writeCertificate(t, t.TempDir(), 1)
 	_, otherKey := writeCertificate(t, t.TempDir(), 2)
-	stranger, _ := age.GenerateX25519Identity()
-	secret := armoredSecret(t, stranger.Recipient(), "x")
+	other, _ := age.GenerateX25519Identity()
+	secret := armoredSecret(t, other.Recipient(), "x")
 	for _, tc := range []struct {
 		arg, reason string
 		settings    []string
@@ -346,8 +346,8 @@ func TestSyncInvalidSettings(t *testing.T) {
 				if report := w.wantState("failed: .*" + tc.reason); report.Revision != 0 {
 					t.Errorf("got the revision %d, although none has passed", report.Revision)
 				}
-				if other := w.statusReports()[0].Reason; strings.Contains(other, "HIDDEN") {
-					t.Errorf("the other layer's report has the reason %q", other)
+				if reason := w.statusReports()[0].Reason; strings.Contains(reason, "HIDDEN") {
+					t.Errorf("the other layer's report has the reason %q", reason)
 				}
 				w.wantWrites()
 			})
@@ -459,8 +459,9 @@ func TestSyncFailedRollout(t *testing.T) {
 					return
 				}
 				w.wantData(kubeData{"A": "1"})
-				if report.Revision != 1 || report.Seen != 2 || w.inTemplate(web) != good || w.inTemplate(worker) != good {
-					t.Fatalf("got %+v, and the versions %s and %s instead of %s", report, w.inTemplate(web), w.inTemplate(worker), good)
+				// web returns to its old pods, which have no version. Those of worker are gone.
+				if report.Revision != 1 || report.Seen != 2 || w.inTemplate(web) != "" || w.inTemplate(worker) != good {
+					t.Fatalf("got %+v, and the versions %q and %q; the good one is %s", report, w.inTemplate(web), w.inTemplate(worker), good)
 				}
 
 				// The failure lasts until the next change of the data.

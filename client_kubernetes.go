@@ -431,12 +431,12 @@ func (k *kubeClient) workloadsUsing(ctx context.Context, n kubeName) (users []ku
 	return users, nil
 }
 
-// annotate sets an annotation of a workload, unless the workload has changed since it was read. If
-// inTemplate is not empty, the same patch gives the pod template that value, which restarts the pods.
-func (k *kubeClient) annotate(ctx context.Context, w kubeWorkload, key, value, inTemplate string) error {
+// annotate sets an annotation of a workload, unless the workload has changed since it was read. The
+// same patch changes any annotations of the pod template, which restarts the pods.
+func (k *kubeClient) annotate(ctx context.Context, w kubeWorkload, key, value string, template kubeFields) error {
 	patch := kubeFields{"metadata": kubeFields{"resourceVersion": w.Metadata.ResourceVersion, "annotations": kubeFields{key: value}}}
-	if inTemplate != "" {
-		patch["spec"] = kubeFields{"template": kubeFields{"metadata": kubeFields{"annotations": kubeFields{key: inTemplate}}}}
+	if template != nil {
+		patch["spec"] = kubeFields{"template": kubeFields{"metadata": kubeFields{"annotations": template}}}
 	}
 	return k.do(ctx, "update "+w.String(), http.MethodPatch, k.collection(w.kind)+"/"+w.Metadata.Name, patch, &struct{}{})
 }
