@@ -75,7 +75,7 @@ func TestLoginCustomCA(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
-		w.Write([]byte(`{"actor":"ana","role":"reader","namespaces":["web"],"notAfter":"2027-01-31T00:00:00Z"}`))
+		w.Write([]byte(`{"actor":"ana","role":"reader","namespaces":["web"],"notAfter":"2027-01-31T00:00:00Z","grants":[{"role":"reader"}]}`))
 	}))
 	defer server.Close()
 	s := newHomeShell(t)
@@ -267,7 +267,7 @@ func TestAmbiguousServer(t *testing.T) {
 
 	other, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
-		w.Write([]byte(`{"actor":"ana","role":"admin"}`))
+		w.Write([]byte(`{"actor":"ana","role":"admin","grants":[{"role":"admin"}]}`))
 	})
 	s.run(adminKey, "login", other)
 	s.run(adminKey, "login", n.url)

@@ -636,6 +636,25 @@ func TestConcurrentKeySet(t *testing.T) {
 	}
 }
 
+// TestKeySetWithPreviousLeader checks the fallback for a leader that knows no ETags of API keys.
+func TestKeySetWithPreviousLeader(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	n.request(t, http.MethodPut, "/api/v1/keys/ci", `{"role":"admin"}`)
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && r.Header.Get("If-Match") != "*" {
+			w.Header().Set("Confman-Node", "node1")
+			w.WriteHeader(http.StatusPreconditionFailed)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	})
+	if out := newShell(t, adminKey, &node{url: url}).mustRun("key", "set", "ci", "-role", "reader"); !strings.Contains(out, "reader") {
+		t.Errorf("got %q, want the new role", out)
+	}
+}
+
 // TestConcurrentBatchedUndo checks that a restore in several writes stops at a write in between.
 func TestConcurrentBatchedUndo(t *testing.T) {
 	t.Parallel()

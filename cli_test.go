@@ -348,7 +348,7 @@ func TestHelpExamples(t *testing.T) {
 			t.Errorf("confman -h does not list %s", cmd.name)
 		}
 	}
-	for name := range strings.FieldsSeq("set get ls log diff copy edit rm undo key run status backup completion") {
+	for name := range strings.FieldsSeq("set undo get ls log diff copy edit rm key run status backup completion") {
 		example := "confman " + findCommand(name).examples[0].line
 		if help := s.mustRun("help", name); !strings.Contains(help, example) {
 			t.Errorf("confman help %s lacks its example:\n%s", name, help)

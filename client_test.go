@@ -198,6 +198,7 @@ func TestRejectedKeyIgnoresCache(t *testing.T) {
 func TestOldServer(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "client-old"
+	var lacksGrants atomic.Bool
 	n.put(t, ns, "A", "1")
 	proxy := newNodeProxy(t, n)
 	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
@@ -206,6 +207,10 @@ func TestOldServer(t *testing.T) {
 			r.URL.RawQuery += "&unknown"
 		case strings.Contains(r.URL.Path, "/batch/"), strings.Contains(r.URL.Path, "/redact/"):
 			r.URL.Path = "/api/v1/unknown"
+		case r.URL.Path == "/api/v1/whoami" && lacksGrants.Load():
+			w.Header().Set("Confman-Node", "node1")
+			fmt.Fprint(w, `{"actor":"ana","role":"admin"}`)
+			return
 		case r.URL.Path == "/api/v1/cluster":
 			w.Header().Set("Confman-Node", "node1")
 			fmt.Fprint(w, `{"nodes":[{"id":"node1","role":"unreachable"}]}`)
@@ -221,6 +226,8 @@ func TestOldServer(t *testing.T) {
 			t.Errorf("%s: got exit code %d and %q, want advice to upgrade", line, code, stderr)
 		}
 	}
+	lacksGrants.Store(true)
+	s.mustFail(1, "upgrade", "unshare", "*", "ana")
 	if _, _, stderr := newShell(t, adminKey, n).run("", "get", ns, "B"); strings.Contains(stderr, "upgrade") {
 		t.Errorf("got %q from a current server", stderr)
 	}
