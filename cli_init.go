@@ -34,10 +34,8 @@ import (
 	"github.com/tailscale/hujson"
 )
 
-const (
-	serviceConfigDir = "/etc/confman" // the configuration directory of the systemd service
-	configFileName   = "confman.json"
-)
+// serviceConfigDir is the configuration directory of the systemd service.
+const serviceConfigDir = "/etc/confman"
 
 // initCmd is "confman init".
 type initCmd struct {

@@ -34,6 +34,9 @@ import (
 	"github.com/tailscale/hujson"
 )
 
+// configFileName is the name of the configuration file that "confman init" writes.
+const configFileName = "confman.json"
+
 // A config is the configuration file, plus what is derived from it and from the flags. Field names
 // are matched case-insensitively, and integer durations are in milliseconds.
 type config struct {

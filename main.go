@@ -256,6 +256,26 @@ func keygen(w io.Writer, kind string) error {
 	return err
 }
 
+// keygenAge prints the user's public keys, first generating a private key if there is none.
+func keygenAge(w io.Writer) error {
+	created, err := ensureIdentity()
+	if err != nil {
+		return err
+	}
+	if created != "" {
+		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
+	}
+	keys, err := ownPublicKeys()
+	if err != nil {
+		return err
+	}
+	if created != "" || isTerminal(os.Stderr) {
+		warnf("to decrypt the secrets in NS, ask one of its recipients to run: confman share NS YOUR-NAME %s", keys[0])
+	}
+	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
+	return err
+}
+
 // serveNode runs a node until ctx is canceled, and returns after it has shut down. A failure that
 // makes further writes unsafe, such as a disk error, exits the process instead. Each signal on hup
 // reloads the configuration file.

@@ -257,26 +257,6 @@ func identityFiles() ([]string, error) {
 	return []string{filepath.Join(dir, "confman", "age.key")}, nil
 }
 
-// keygenAge prints the user's public keys, first generating a private key if there is none.
-func keygenAge(w io.Writer) error {
-	created, err := ensureIdentity()
-	if err != nil {
-		return err
-	}
-	if created != "" {
-		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
-	}
-	keys, err := ownPublicKeys()
-	if err != nil {
-		return err
-	}
-	if created != "" || isTerminal(os.Stderr) {
-		warnf("to decrypt the secrets in NS, ask one of its recipients to run: confman share NS YOUR-NAME %s", keys[0])
-	}
-	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
-	return err
-}
-
 // ensureIdentity generates a private key if the user has none. It returns the path of the new file,
 // or "" if one already existed.
 func ensureIdentity() (created string, err error) {

@@ -29,7 +29,7 @@ func TestImportDuringWrites(t *testing.T) {
 	var writers sync.WaitGroup
 	var stop atomic.Bool
 	var writes atomic.Int64
-	for range 2 {
+	for range 6 {
 		writers.Go(func() {
 			for !stop.Load() {
 				a, err := do("PUT", n.url+keyPath("app", "busy")+"?raw", adminKey, fmt.Sprint(writes.Add(1)))
@@ -44,13 +44,14 @@ func TestImportDuringWrites(t *testing.T) {
 	defer stopWriters()
 	n.request(t, "GET", keyPath("app", "busy")+"?wait=20s", "")
 
-	var file strings.Builder
-	for i := range 500 {
-		fmt.Fprintf(&file, "KEY_%d=value\n", i)
-	}
-	for _, query := range []string{"?raw&format=env&dry-run", "?raw&format=env"} {
-		if a := n.request(t, "PATCH", "/api/v1/config/app"+query, file.String()); a.status != 200 {
-			t.Fatalf("%s: got %v, want 200", query, a)
+	const imports = 3
+	for round := range imports {
+		var file strings.Builder
+		for i := range 1000 {
+			fmt.Fprintf(&file, "KEY_%d=round-%d\n", i, round)
+		}
+		if a := n.request(t, "PATCH", "/api/v1/config/app?raw&format=env", file.String()); a.status != 200 {
+			t.Fatalf("import %d: got %v, want 200", round, a)
 		}
 	}
 	stopWriters()
@@ -69,8 +70,8 @@ func TestImportDuringWrites(t *testing.T) {
 			return nil
 		})
 	})
-	if attempts < 1 || attempts > 2 {
-		t.Errorf("the Raft log has %d copies of the import, want 1 or 2", attempts)
+	if attempts < imports || attempts > 2*imports {
+		t.Errorf("the Raft log has %d copies of %d imports, want 1 or 2 of each", attempts, imports)
 	}
 }
 
