@@ -156,6 +156,7 @@ type docNode struct {
 	name     string // if the parent is an object
 	kind     nodeKind
 	text     string    // of a scalar; JSON syntax for a number, a boolean or null
+	written  string    // of a number in a file, if that differs from text
 	children []docNode // of an array or an object, in order
 }
 
@@ -164,17 +165,24 @@ func (n docNode) isContainer() bool { return n.kind == kindArray || n.kind == ki
 // parseDocument returns the keys of a file in any format but env, and notes for the user. document
 // selects one of several documents, counting from 1; it is 0 if the user chose none.
 func parseDocument(f fileFormat, b []byte, document int) (values map[string]typedValue, notes []string, err error) {
+	values, _, notes, err = parseDocumentAsWritten(f, b, document)
+	return values, notes, err
+}
+
+// parseDocumentAsWritten is like parseDocument. For each key that holds a number in another notation, it
+// also returns the value with the original text as a string, which is what a secret needs.
+func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWritten map[string]typedValue, notes []string, err error) {
 	var diags diagnostics
 	text, err := decodeText(b, f == formatProperties, &diags)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, nil, err
 	}
 	if strings.TrimSpace(text) == "" {
-		return nil, nil, errNoKeys
+		return nil, nil, nil, errNoKeys
 	}
 
 	if first, _, _ := strings.Cut(text, "\n"); strings.HasPrefix(first, codeFence) && !strings.Contains(first, "=") {
-		return nil, nil, lineErrorf(1, "remove the Markdown code fence around the file")
+		return nil, nil, nil, lineErrorf(1, "remove the Markdown code fence around the file")
 	}
 
 	var root docNode
@@ -197,10 +205,36 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 	if err == nil && values == nil {
 		values, err = flattenDocument(root)
 	}
-	if err != nil {
-		return nil, nil, err
+	if err == nil && root.restoreWritten() {
+		asWritten, err = flattenDocument(root)
+		maps.DeleteFunc(asWritten, func(key string, v typedValue) bool { return values[key] == v })
 	}
-	return values, diags.messages(), nil
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	return values, asWritten, diags.messages(), nil
+}
+
+const noteRewritten = "a value is stored in JSON's notation, which changes its text; quote it if it is a string"
+
+// numberNode returns the node for a number in a file. text is its JSON notation.
+func numberNode(text, written string, note func(string)) docNode {
+	if text == written {
+		return docNode{kind: kindNumber, text: text}
+	}
+	note(noteRewritten + " (a secret keeps its text)")
+	return docNode{kind: kindNumber, text: text, written: written}
+}
+
+// restoreWritten turns the numbers whose text has changed into strings, and reports whether there were any.
+func (n *docNode) restoreWritten() (found bool) {
+	if found = n.written != ""; found {
+		n.kind, n.text = kindString, n.written
+	}
+	for i := range n.children {
+		found = n.children[i].restoreWritten() || found
+	}
+	return found
 }
 
 // decodeText converts a file to UTF-8 with Unix newlines and no byte order mark. If latin1 is set,
@@ -245,6 +279,19 @@ func decodeText(b []byte, latin1 bool, notes *diagnostics) (string, error) {
 
 // springProfileKeys are the properties that tie a document to a Spring profile, current and legacy.
 var springProfileKeys = []string{"spring.config.activate.on-profile", "spring.profiles"}
+
+// removeSpringConditions removes the keys that activate one document of a Spring file, and returns
+// them. In a merged file, they would apply to every setting.
+func removeSpringConditions(values map[string]typedValue) (removed []string) {
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		id, _, _ := strings.Cut(looseID(key), "[")
+		if id == "spring/profiles" && values[key].jsonKind() != '{' || strings.HasPrefix(id, "spring/config/activate/") {
+			removed = append(removed, key)
+			delete(values, key)
+		}
+	}
+	return removed
+}
 
 // selectDocument returns the index of the chosen one of count documents. lookup returns the first
 // line of a document and its value for a dotted name; it may be nil if count is 1.

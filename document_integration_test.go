@@ -247,3 +247,47 @@ func TestSampleFiles(t *testing.T) {
 		parserFor(t, f).checkExports(t, f, files)
 	}
 }
+
+// TestSpringLayers checks what Spring's own loader reads from merged layers.
+func TestSpringLayers(t *testing.T) {
+	t.Parallel()
+	base := mustParseDocument(t, formatYAML, `
+spring: {datasource: {url: dev-db, password: dev}}
+logging: {level: {org.hibernate: INFO}}
+labels: {example.org/a: x, team: a}
+db: {host: h}
+ports: [1, 2]
+debug: true`)
+	maps.Copy(base, mustParseDocument(t, formatProperties, "hosts[0]=dev1\nhosts[1]=dev2\nerrors[404]=a"))
+	profile, err := parseFile(formatYAML, []byte(`a: 1
+---
+spring: {config.activate.on-profile: prod, datasource: {password: }}
+logging.level.org.hibernate.SQL: DEBUG
+labels: {team: b}
+db: {}
+hosts: [prod]
+rate: 1e-05`), 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	last := typedValues("spring.datasource.url = prod-db", "debug = false", "ports[0] = 3", "errors[500] = b")
+	contents, err := layersFrom(clientWithFiles("a.yaml"), base, profile.values, last).render()
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(t.TempDir(), "application.yml")
+	writeFile(t, path, string(contents[0]))
+
+	var jars []string
+	for _, name := range []string{"spring3-beans", "spring3-core", "snakeyaml", "commons-logging"} {
+		jars = append(jars, "/usr/share/java/"+name+".jar")
+	}
+	spring := realParser{requireTool(t, "java"), "-cp", strings.Join(jars, ":"), "testdata/parsers/Spring.java"}
+	got := spring.parse(t, []string{path})[0]
+	const want = "db.host=h debug=false(Boolean) errors[404]=a errors[500]=b hosts[0]=prod labels.example.org/a=x " +
+		"labels.team=b logging.level.org.hibernate=INFO logging.level.org.hibernate.SQL=DEBUG ports[0]=3 " +
+		"rate=1.0E-5(Double) spring.datasource.password= spring.datasource.url=prod-db"
+	if got != want {
+		t.Errorf("got  %s\nwant %s\nfrom:\n%s", got, want, contents[0])
+	}
+}

@@ -95,10 +95,13 @@ var documentCases = []struct {
 
 	{formatYAML, "a: no\nb: on\nc: True\nd: 2026-01-31\ne: '1'\nf: ~\ng:\nh: ${X:1}\ni: 1:30\nj: !!str 5\nk: <<\nl: 12345e678",
 		[]string{"a = no", "b = on", "c bool true", "d = 2026-01-31", "e = 1", "f json null", "g json null", "h = ${X:1}",
-			"i = 1:30", "j = 5", "k = <<", "l = 12345e678"}, []string{"lines 1-2: yes, no, on and off"}},
+			"i = 1:30", "j = 5", "k = <<", "l = 12345e678"}, []string{"lines 1-2: yes, no, on and off", "line 3: a value is stored in JSON"}},
 	{formatYAML, "a: 1.10\nb: 18446744073709551616\nc: 0x1F\nd: 1_000\ne: +.5\nf: 0o17\ng: 1.\nh: !!float 2\ni: 0\nj: -0.50",
 		[]string{"a number 1.10", "b number 18446744073709551616", "c number 31", "d number 1000", "e number 0.5",
-			"f number 15", "g number 1.0", "h number 2.0", "i number 0", "j number -0.50"}, nil},
+			"f number 15", "g number 1.0", "h number 2.0", "i number 0", "j number -0.50"}, []string{"lines 3-8: a value is stored in JSON"}},
+	{formatYAML, "pool: <%= ENV.fetch(\"POOL\") %>\n:workers: 2\nlevel: :info\nport: ':80'",
+		[]string{`pool = <%= ENV.fetch("POOL") %>`, ":workers number 2", "level = :info", "port = :80"},
+		[]string{"line 1: an ERB tag", "lines 2-3: a Ruby symbol"}},
 	{formatYAML, "mode: 0755\nzip: 08901\nmax: -.inf\nl: [.NaN]\ncodes: {404: x}",
 		[]string{"mode = 0755", "zip = 08901", "max = -.inf", `l json [".NaN"]`, "codes/404 = x"},
 		[]string{"lines 1-2: a number with a leading zero", "lines 3-4: infinity or NaN", "line 5: a name of type number"}},
@@ -109,7 +112,8 @@ var documentCases = []struct {
 	{formatYAML, "%YAML 1.2\n---\n# empty\n---\npem: |\n  a\n  b\n---\n", []string{"pem = a\nb\n"}, nil},
 
 	{formatTOML, "i = 0x10\nf = +1_0.10\nb = true\ns = 'C:\\a'\n[t.u]\na.b = 1e3\n[t]\nv = {w = 1}\n[e]",
-		[]string{"i number 16", "f number 10.10", "b bool true", `s = C:\a`, "t/u/a/b number 1e3", "t/v/w number 1", "e json {}"}, nil},
+		[]string{"i number 16", "f number 10.10", "b bool true", `s = C:\a`, "t/u/a/b number 1e3", "t/v/w number 1", "e json {}"},
+		[]string{"lines 1-2: a value is stored in JSON"}},
 	{formatTOML, "a = 1979-05-27 07:32:00.5-07:00\nb = 1979-05-27T07:32:00\nc = 1979-05-27\nd = 07:32\ne = [1979-05-27, '1979-05-27']",
 		[]string{"a datetime 1979-05-27T07:32:00.5-07:00", "b datetime 1979-05-27T07:32:00", "c datetime 1979-05-27",
 			"d datetime 07:32:00", `e json ["\u0031979-05-27","1979-05-27"]`}, nil},
@@ -150,7 +154,10 @@ func TestParseDocument(t *testing.T) {
 func checkRoundTrip(t *testing.T, f fileFormat, values map[string]typedValue) {
 	t.Helper()
 	text := mustRenderDocument(t, f, values)
-	if again := mustParseDocument(t, f, text); !maps.Equal(values, again) {
+	same := func(a, b typedValue) bool {
+		return a == b || f == formatYAML && a.Type == "number" && b == typedValue{yamlFloat(a.Value), "number"}
+	}
+	if again := mustParseDocument(t, f, text); !maps.EqualFunc(values, again, same) {
 		t.Fatalf("%s round trip (-want +got):\n%s\n%s", f, cmp.Diff(values, again), text)
 	}
 }
@@ -489,6 +496,14 @@ when=soon
 	}
 }
 
+func TestYAMLExponents(t *testing.T) {
+	t.Parallel()
+	got := mustRenderDocument(t, formatYAML, typedValues("a number 1e-05", "b json [1.5E3,2.5e+3]"))
+	if want := "a: 1.0e-05\nb:\n  - 1.5E+3\n  - 2.5e+3\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestRenderDocumentErrors(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
@@ -577,10 +592,13 @@ func randomProperties(r *rand.Rand) map[string]typedValue {
 }
 
 // sameDocument reports whether two sets of keys differ at most in the order of the fields within a
-// value of type json, which TOML cannot always keep.
+// value of type json, which TOML cannot always keep, and in how an exponent is written.
 func sameDocument(a, b map[string]typedValue) bool {
 	var sorted func(n docNode) docNode
 	sorted = func(n docNode) docNode {
+		if n.kind == kindNumber {
+			n.text = yamlFloat(n.text)
+		}
 		for i, child := range n.children {
 			n.children[i] = sorted(child)
 		}

@@ -214,17 +214,18 @@ func (r *tomlReader) scalar(text string) (docNode, error) {
 	if err != nil {
 		return docNode{}, r.syntaxError(err)
 	}
+	note := func(note string) { r.notes.add(r.line, note) }
 	switch v := v.(type) {
 	case bool:
 		return docNode{kind: kindBool, text: text}, nil
 	case int64:
-		return docNode{kind: kindNumber, text: strconv.FormatInt(v, 10)}, nil
+		return numberNode(strconv.FormatInt(v, 10), text, note), nil
 	case float64:
 		if math.IsInf(v, 0) || math.IsNaN(v) {
-			r.notes.add(r.line, noteNonFinite)
+			note(noteNonFinite)
 			return docNode{kind: kindString, text: text}, nil
 		}
-		return docNode{kind: kindNumber, text: strings.ReplaceAll(strings.TrimPrefix(text, "+"), "_", "")}, nil
+		return numberNode(strings.ReplaceAll(strings.TrimPrefix(text, "+"), "_", ""), text, note), nil
 	case time.Time:
 		return docNode{kind: kindDatetime, text: v.Format(time.RFC3339Nano)}, nil
 	}

@@ -26,12 +26,21 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 		return docNode{}, err
 	}
 	text = yamlVersion12.ReplaceAllString(text, "${1}1") // the library accepts only %YAML 1.1
+	erbLine := 0
+	if at := erbTag.FindStringIndex(text); at != nil {
+		erbLine = lineNumber([]byte(text), int64(at[0]))
+		notes.add(erbLine, "an ERB tag becomes a string, which an export may quote"+adviceStoreWhole)
+	}
 	var roots []*yaml.Node
 	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
 		var doc yaml.Node
 		err := d.Decode(&doc)
 		if err == io.EOF {
 			break
+		}
+		if err != nil && erbLine > 0 {
+			return docNode{}, errBadRequest.quotef("%s; line %d has an ERB tag%s",
+				asProblem(yamlSyntaxError(err, text)).detail, erbLine, adviceStoreWhole)
 		}
 		if err != nil {
 			return docNode{}, yamlSyntaxError(err, text)
@@ -49,6 +58,14 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 	r := yamlReader{notes: notes, expanding: map[*yaml.Node]bool{}}
 	return r.read(roots[index], 0)
 }
+
+// The syntax of Rails, which does not survive an import and an export.
+var (
+	erbTag     = regexp.MustCompile(`(?s)<%[-=#\s].*?%>`)
+	rubySymbol = regexp.MustCompile(`^:[A-Za-z_]\w*$`)
+)
+
+const adviceStoreWhole = `; store a Rails file whole, with "confman set NAMESPACE -f KEY=FILE"`
 
 // checkYAMLLimits limits the tree of the library, which has no limit of its own. Each value or
 // comment needs an indicator. Those in strings count too, but no real file has that many.
@@ -289,6 +306,9 @@ func (r *yamlReader) name(key *yaml.Node, depth int) (string, error) {
 func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 	switch tag := y.ShortTag(); tag {
 	case "!!str", "!!timestamp", "!!merge":
+		if y.Style == 0 && rubySymbol.MatchString(y.Value) {
+			r.note(y, "a Ruby symbol becomes a string"+adviceStoreWhole)
+		}
 		return docNode{kind: kindString, text: y.Value}, nil
 	case "!!null":
 		if y.Value == "" || y.Value == "~" || strings.EqualFold(y.Value, "null") {
@@ -296,6 +316,9 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 		}
 	case "!!bool":
 		if text := strings.ToLower(y.Value); text == "true" || text == "false" {
+			if text != y.Value {
+				r.note(y, noteRewritten)
+			}
 			return docNode{kind: kindBool, text: text}, nil
 		}
 	case "!!int", "!!float":
@@ -311,7 +334,7 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 			if tag == "!!float" && y.Style&yaml.TaggedStyle != 0 && !strings.ContainsAny(text, ".eE") {
 				text += ".0"
 			}
-			return docNode{kind: kindNumber, text: text}, nil
+			return numberNode(text, y.Value, func(note string) { r.note(y, note) }), nil
 		}
 	default:
 		return docNode{}, yamlTagError(y)
@@ -380,10 +403,28 @@ func (w *docWriter) writeYAMLBlock(n docNode, first, indent string) {
 			w.writeYAMLLiteral(child.text, inner)
 		case child.kind == kindString || child.kind == kindDatetime:
 			w.write(" ", yamlString(child.text), "\n")
+		case child.kind == kindNumber:
+			w.write(" ", yamlFloat(child.text), "\n")
 		default:
 			w.write(" ", string(child.appendJSON(nil)), "\n")
 		}
 	}
+}
+
+// yamlFloat writes 1e5 as 1.0e+5, because YAML 1.1 reads an exponent only after a dot, and with a sign.
+func yamlFloat(number string) string {
+	i := strings.IndexAny(number, "eE")
+	if i < 0 {
+		return number
+	}
+	mantissa, e, exponent := number[:i], number[i:i+1], number[i+1:]
+	if !strings.Contains(mantissa, ".") {
+		mantissa += ".0"
+	}
+	if exponent[0] != '-' && exponent[0] != '+' {
+		e += "+"
+	}
+	return mantissa + e + exponent
 }
 
 // fitsYAMLLiteral reports whether s has several lines and can be written as a block scalar without
