@@ -334,9 +334,11 @@ type stableCode string
 
 // Codes of notes.
 const (
-	codeSecretsKept     stableCode = "secrets-kept"     // an import did not replace or delete these secrets
-	codeSecretsCopied   stableCode = "secrets-copied"   // these secrets keep the recipients of their source
-	codeOverrideIgnored stableCode = "override-ignored" // a copy did not use the overrides of these keys
+	codeVariableCollision stableCode = "variable-collision" // the keys now share a variable name
+	codeValueAndParent    stableCode = "value-and-parent"   // the keys now have both a value and descendants
+	codeSecretsKept       stableCode = "secrets-kept"       // an import did not replace or delete these secrets
+	codeSecretsCopied     stableCode = "secrets-copied"     // these secrets keep the recipients of their source
+	codeOverrideIgnored   stableCode = "override-ignored"   // a copy did not use the overrides of these keys
 )
 
 // Codes of problems.

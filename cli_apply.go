@@ -137,7 +137,9 @@ func (c *applyCmd) makePlans(ctx context.Context, files []namespaceFile) (plans 
 		stored := current.typedValues()
 		if f.format == formatEnv { // it cannot express types
 			for key, v := range stored {
-				stored[key] = typedValue{Value: v.Value}
+				if !v.isNull() { // see compare
+					stored[key] = typedValue{Value: v.Value}
+				}
 			}
 		}
 		p, err := f.compare(stored)

@@ -37,6 +37,11 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	keys := newKeySet(maps.Keys(existing))
 	if f.format == formatEnv {
 		p.desired, err = f.resolveVariables(keys)
+		for key, v := range p.desired {
+			if old := existing[key]; old.isNull() && (v.Value == "" || v.Value == old.Value) { // as it was exported
+				p.desired[key] = old
+			}
+		}
 	} else {
 		p.desired, err = f.resolveDocument(existing)
 	}

@@ -137,7 +137,7 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	case c.json:
 		return printEntries(out, data)
 	case c.asMap:
-		return c.printMap(out, marshalMap(data), data.values(), source)
+		return c.printMap(out, marshalMap(data.typedValues()), data.values(), source)
 	}
 	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(data.typedValues())
 	if err != nil {
@@ -159,16 +159,6 @@ func variablesOf(data namespaceData, own bool) (map[string]string, error) {
 		return nil, errors.New(asProblem(err).detail)
 	}
 	return variables, nil
-}
-
-// marshalMap returns a namespace as a line with one JSON object, in the form that PATCH accepts.
-func marshalMap(data namespaceData) []byte {
-	var fields []string
-	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
-		name, _ := json.Marshal(key) // cannot fail: it is valid UTF-8
-		fields = append(fields, string(name)+":"+string(jsonValue(new(data.entries[key]))))
-	}
-	return []byte("{" + strings.Join(fields, ",") + "}\n")
 }
 
 // warnShadowed names the keys that variables lacks because another key has their variable name.
@@ -235,6 +225,11 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 		return err
 	}
 	b, err := c.getValue(ctx, ref, key, c.json)
+	if isNotFound(err) {
+		if advice := c.sectionAdvice(ctx, ref, name); advice != "" {
+			return fmt.Errorf("key %s not found in %s; %s", name, ref, advice)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -243,6 +238,15 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 		return err
 	}
 	return c.printValue(out, ref, name, string(b))
+}
+
+// sectionAdvice lists the keys below the first of some missing names that has any, or returns "".
+func (c *cli) sectionAdvice(ctx context.Context, ref reference, names ...string) (advice string) {
+	keys, _ := c.listKeyNames(ctx, ref, anyReplica) // the caller has an error to report anyway
+	for _, name := range names {
+		advice = cmp.Or(advice, sectionAdvice(name, slices.Values(keys)))
+	}
+	return advice
 }
 
 // printValue prints a value, decrypting it if necessary. If decryption fails it prints nothing,
@@ -280,7 +284,12 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		}
 		value, ok := variables[name]
 		if !ok {
-			return fmt.Errorf(`key %s not found in %s; run "confman get %[2]s" to list keys`, keys[0], c.refs)
+			all := map[string]typedValue{}
+			for _, l := range layers {
+				maps.Copy(all, l.Entries)
+			}
+			return fmt.Errorf("key %s not found in %s; %s", keys[0], c.refs,
+				cmp.Or(sectionAdvice(keys[0], maps.Keys(all)), fmt.Sprintf(`run "confman get %s" to list keys`, c.refs)))
 		}
 		if !c.showSource {
 			l := layers[layers.last(name)]

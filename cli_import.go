@@ -125,7 +125,7 @@ func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, curren
 		}
 	}
 	file = newEncryptedFile(current, textsOf(f.values), types, nil)
-	file.retypesSecrets = true
+	file.retypesSecrets, file.asWritten = true, f.asWritten
 	replacements, err := c.encryptSelected(ctx, ns, file, selected)
 	if err != nil {
 		return file, err
@@ -157,6 +157,7 @@ func (c *importCmd) readFile(path string) (f parsedFile, err error) {
 	if f, err = parseFile(c.format, b, c.document); err != nil {
 		return f, fmt.Errorf("%s: %s", inputName(path), asProblem(err).detail)
 	}
+	f.ignoreCase = isDotnetFile(path)
 	return f, nil
 }
 
@@ -327,12 +328,17 @@ func suggestImport(ns string, input []byte) string {
 	case f.object != nil || f.isConsulExport:
 		return ""
 	case err == nil: // a multiline value may hold any format, so look only at where settings start
-		lines := strings.Split(normalizeText(input), "\n")
-		var starts []string
+		isStart, number := map[int]bool{}, 0
 		for _, s := range f.settings {
-			starts = append(starts, lines[s.line-1])
+			isStart[s.line] = true
 		}
-		text = strings.Join(starts, "\n")
+		var starts strings.Builder
+		for line := range strings.Lines(normalizeText(input)) {
+			if number++; isStart[number] {
+				starts.WriteString(line)
+			}
+		}
+		text = starts.String()
 	}
 	for _, clue := range formatClues {
 		if clue.line.MatchString(text) {

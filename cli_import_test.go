@@ -88,7 +88,10 @@ func BenchmarkImportExport(b *testing.B) {
 	}
 	s := newShell(b, adminKey, startCluster(b, 1).leader())
 	for _, name := range formatNames {
-		text, err := renderFile(fileFormat(name), values)
+		text, err := renderDocument(fileFormat(name), values)
+		if fileFormat(name) == formatEnv {
+			text, err = exportNaming.render(values, false)
+		}
 		if err != nil {
 			b.Fatal(err)
 		}

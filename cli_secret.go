@@ -47,9 +47,10 @@ type encryptedFile struct {
 	existing map[string]string // the values that they replace; see predecessors
 	isNew    bool              // the namespace does not exist yet
 
-	types          map[string]string // of the values that have one; the others inherit theirs
-	stored         map[string]entry  // the entries that hold the existing values
-	retypesSecrets bool              // a secret counts as changed if only its type differs
+	types          map[string]string     // of the values that have one; the others inherit theirs
+	stored         map[string]entry      // the entries that hold the existing values
+	asWritten      map[string]typedValue // what to encrypt instead of some values
+	retypesSecrets bool                  // a secret counts as changed if only its type differs
 
 	// Set once the secrets are encrypted.
 	replacements map[string]string // see encryptSelected
@@ -112,6 +113,9 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 
 	file = newEncryptedFile(current, f.values(), f.types(), resolved.keys)
 	file.retypesSecrets = f.typ != ""
+	for name := range file.values { // an empty value may stand for a null
+		file.values[name] = resolved.values[resolved.keys[name]].Value
+	}
 	if file.replacements, err = c.encryptSelected(ctx, f.ns, file, selected); err != nil {
 		return file, err
 	}
@@ -122,8 +126,12 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 			resolved.values[key] = typedValue{value, keptType(stored[key], value)}
 		}
 	}
-	err = file.plan(resolved, stored, prune)
-	return file, describeProblem(err)
+	if err := file.plan(resolved, stored, prune); err != nil {
+		return file, describeProblem(err)
+	}
+	changes, notes := deleteEmptyParents(file.changes, func(key string) typedValue { return stored[key] })
+	file.changes, file.notes = changes, append(file.notes, notes...)
+	return file, nil
 }
 
 // plan sets the changes that import a resolved file.
@@ -153,6 +161,11 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	}
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
+	}
+	for name, v := range file.asWritten {
+		if old, ok := file.values[name]; ok && old != redactedValue && (selected.has(name) || isEncrypted(file.existing[name])) {
+			file.values[name], file.types[name] = v.Value, v.Type
+		}
 	}
 	replacements, plaintexts, err := classifySecrets(ns, file.values, file.existing, selected)
 	if err != nil {
@@ -268,8 +281,8 @@ func secretEquals(secret, value string) bool {
 	if value == redactedValue {
 		return true
 	}
-	plaintext, err := decryptSecret(secret)
-	return err == nil && plaintext == value
+	plaintext, typ, err := decryptWithType(secret)
+	return err == nil && (plaintext == value || typedValue{plaintext, typ}.text() == value)
 }
 
 // warnRecipientChange warns that a new AGE_RECIPIENTS drops or adds recipients, and that it does not

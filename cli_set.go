@@ -112,6 +112,9 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	names := slices.AppendSeq(slices.Collect(maps.Keys(f.values())), maps.Keys(f.object))
+	for _, name := range names {
+		names = slices.AppendSeq(names, keyAncestors(name)) // see deleteEmptyParents
+	}
 	return c.writeFile(ctx, ns, names, func(current namespaceData) (encryptedFile, error) {
 		file, err := c.encryptFlatFile(ctx, f, current, c.toEncrypt, false)
 		for _, setting := range settings {
@@ -528,8 +531,8 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 		found = append(found, key)
 	}
 	if missing != nil {
-		return fmt.Errorf(`%s has no key %s, so nothing was changed; run "confman get %[1]s" to list keys`,
-			ns, strings.Join(missing, ", "))
+		return fmt.Errorf("%s has no key %s, so nothing was changed; %s", ns, strings.Join(missing, ", "),
+			cmp.Or(c.sectionAdvice(ctx, reference{ns: ns}, missing...), fmt.Sprintf(`run "confman get %s" to list keys`, ns)))
 	}
 	programs, err := c.programsBeforeChange(ctx, ns)
 	if err != nil {

@@ -281,12 +281,13 @@ type writeRequest struct {
 	changes []change
 
 	// Changes that the server derives from the history.
-	undo      string             // the revision to roll back
-	from      reference          // copy or restore from here
-	replace   bool               // with from: also delete the keys that the source lacks
-	keys      []string           // with from: only these keys
-	overrides map[string]*string // with from: other values for some keys; nil excludes a key
-	start     *string            // with from: one batch of a large restore, beginning at this key
+	undo         string             // the revision to roll back
+	from         reference          // copy or restore from here
+	replace      bool               // with from: also delete the keys that the source lacks
+	replaceEmpty bool               // with from: keys replace an empty parent
+	keys         []string           // with from: only these keys
+	overrides    map[string]*string // with from: other values for some keys; nil excludes a key
+	start        *string            // with from: one batch of a large restore, beginning at this key
 
 	// A write that depends on a read sets one of these, and fails with errPrecondition if what it
 	// read has changed. ifMatch takes precedence.
@@ -466,6 +467,7 @@ func (c *apiClient) sendHistoryWrite(ctx context.Context, w writeRequest) (_ wri
 	req.setParam("undo", w.undo)
 	req.setParam("from", w.from.String())
 	req.query["key"] = w.keys
+	req.setFlag("replace-empty", w.replaceEmpty)
 	if w.start != nil {
 		req.query.Set("start", *w.start)
 	}
@@ -483,7 +485,7 @@ func (c *apiClient) sendAsPatch(ctx context.Context, w writeRequest) (writeResul
 	for _, ch := range w.changes {
 		value := jsontext.Value("null")
 		if ch.Value != nil {
-			value = jsonValue(&entry{Value: *ch.Value, Type: ch.Type})
+			value = jsonValue(typedValue{*ch.Value, ch.Type})
 			if inferType(value.Kind()) != ch.Type {
 				return c.sendAsImport(ctx, w)
 			}

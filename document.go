@@ -42,6 +42,9 @@ func (v typedValue) isEmptyObject() bool {
 	return v.jsonKind() == '{' && strings.Trim(v.Value, "{} \t\r\n") == ""
 }
 
+// isEmptyParent reports whether v is what a file's section without keys is stored as.
+func (v typedValue) isEmptyParent() bool { return v.isNull() || v.isEmptyObject() }
+
 // plainType returns the type of the value, which for a secret is that of its plaintext.
 func (v typedValue) plainType() string {
 	if isEncrypted(v.Value) {
@@ -394,6 +397,37 @@ func keyAncestors(key string) iter.Seq[string] {
 			}
 		}
 	}
+}
+
+// deleteEmptyParents adds a delete for each empty ancestor of a key that changes sets, and a note that
+// names them. stored returns the current value of a key, or the zero value.
+func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_ []change, notes []string) {
+	seen, deleted := map[string]bool{}, []string(nil)
+	for _, ch := range changes {
+		seen[ch.Key] = true
+	}
+	for _, ch := range changes {
+		for parent := range keyAncestors(ch.Key) {
+			if ch.Value != nil && !seen[parent] && stored(parent).isEmptyParent() {
+				seen[parent], deleted = true, append(deleted, parent)
+				changes = append(changes, change{Key: parent})
+			}
+		}
+	}
+	if deleted != nil {
+		notes = []string{"deleted the empty parents of other keys: " + joinKeys(deleted)}
+	}
+	return changes, notes
+}
+
+// sectionAdvice lists the keys below a name that is not a key itself, or returns "" if there are none.
+func sectionAdvice(name string, keys iter.Seq[string]) string {
+	prefix := strings.TrimSuffix(settingID(name), "/") + "/"
+	below := slices.DeleteFunc(slices.Sorted(keys), func(key string) bool { return !strings.HasPrefix(settingID(key), prefix) })
+	if len(below) == 0 {
+		return ""
+	}
+	return truncate(name, 100) + " is a section, so name the keys below it: " + truncate(joinKeys(below), 2000)
 }
 
 // findParentValue returns a key that is both a value and a parent, and one of its descendants.

@@ -184,10 +184,11 @@ type result struct {
 	etag    uint64 // the revision of the key or namespace afterwards
 	body    []byte // the entry or namespace afterwards, as JSON
 
-	revertsAt    int64    // when the change reverts automatically; 0 for never
-	declassified []string // keys whose secret was replaced with a plaintext value
-	notes        []string // remarks that the leader adds to the response
-	dryRun       bool     // nothing changed, and diff shows what would
+	revertsAt    int64          // when the change reverts automatically; 0 for never
+	declassified []string       // keys whose secret was replaced with a plaintext value
+	notes        []string       // remarks that the leader adds to the response
+	clashes      responseExtras // further remarks; see clashNotes
+	dryRun       bool           // nothing changed, and diff shows what would
 	diff         []difference
 
 	redaction *redactResponse // what a redact command removed

@@ -451,8 +451,35 @@ func (s *server) copyFrom(c *request) error {
 			fmt.Sprintf("ignored the overrides of keys that %s does not have: %s; check the spelling", source, joinKeys(unknown)))
 		ignored := slices.Sorted(maps.Keys(unread))
 		extras.addNote(codeOverrideIgnored, ignored, "ignored the overrides of "+joinKeys(ignored)+"; only PATCH takes overrides")
-		return slices.Concat(changes, overridden), extras, nil
+		changes = slices.Concat(changes, overridden)
+		if c.query.Has("replace-empty") {
+			changes = v.withoutEmptyParents(c.ns, changes, &extras)
+		}
+		return changes, extras, nil
 	})
+}
+
+// withoutEmptyParents keeps the changes of a copy from leaving an empty key above others, which no file
+// can hold. It deletes such a key in ns, and does not copy one above keys that ns has.
+func (v *view) withoutEmptyParents(ns string, changes []change, extras *responseExtras) []change {
+	changes = slices.DeleteFunc(changes, func(ch change) bool {
+		return ch.Value != nil && typedValue{*ch.Value, ch.Type}.isEmptyParent() && v.entry(ns, ch.Key) == nil &&
+			v.keysBelow(ns, ch.Key) != nil
+	})
+	changes, notes := deleteEmptyParents(changes, func(key string) typedValue {
+		e := cmp.Or(v.entry(ns, key), &entry{})
+		return typedValue{e.Value, e.Type}
+	})
+	extras.Notes = append(extras.Notes, notes...)
+	return changes
+}
+
+// keysBelow returns the descendants of a key.
+func (v *view) keysBelow(ns, key string) (keys []string) {
+	for r := range v.entries(ns, key+"/", "") {
+		keys = append(keys, r.name())
+	}
+	return keys
 }
 
 // checkCopySource returns a 404 unless source can be copied to the namespace target. The source
@@ -470,10 +497,11 @@ func (v *view) checkCopySource(source reference, keys []string, target string) e
 		if v.modRevision(ns, key) != 0 || v.modRevision(target, key) != 0 {
 			continue
 		}
+		advice := cmp.Or(sectionAdvice(key, slices.Values(v.keysBelow(ns, key))), "check the spelling")
 		if ns == target {
-			return errNotFound.quotef(frozenNoKeyEver+"; check the spelling", ns, truncate(key, 100))
+			return errNotFound.quotef(frozenNoKeyEver+"; %s", ns, truncate(key, 100), advice)
 		}
-		return errNotFound.quotef("neither %s nor %s ever had a key %s; check the spelling", ns, target, truncate(key, 100))
+		return errNotFound.quotef("neither %s nor %s ever had a key %s; %s", ns, target, truncate(key, 100), advice)
 	}
 	return nil
 }

@@ -90,7 +90,7 @@ func (s *server) routes() []route {
 		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.importFlatFile},
 		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
 		// ?key only has an effect with ?from. The other rows accept it for compatibility.
-		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.copyFrom},
+		{"PATCH", entries, "from", admin, oneNamespace, "key replace-empty", patch, s.copyFrom},
 		{"PATCH", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importDocument},
 		{"PATCH", entries, "raw", admin, oneNamespace, "type key seal", "", s.importFlatFile},
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
@@ -159,9 +159,10 @@ type server struct {
 	// store a value after it was redacted. The copy's condition covers only the target namespace.
 	redacting sync.RWMutex
 
-	streams  watchLimiter  // counts open long polls and event streams
-	backups  chan struct{} // semaphore for backups in progress
-	requests requestMetrics
+	streams   watchLimiter  // counts open long polls and event streams
+	backups   chan struct{} // semaphore for backups in progress
+	documents documentGate
+	requests  requestMetrics
 
 	stage       atomic.Int32  // starting, serving, draining or leadershipTransferred
 	writes      atomic.Int64  // writes in progress
@@ -180,12 +181,13 @@ const (
 // newServer returns a server that serves only health checks until startServing is called.
 func newServer(cfg *config, log *slog.Logger) *server {
 	s := &server{
-		cfg:     cfg,
-		log:     log,
-		mux:     http.NewServeMux(),
-		auth:    newAuthenticator(cfg, log),
-		closing: make(chan struct{}),
-		backups: make(chan struct{}, maxConcurrentBackups),
+		cfg:       cfg,
+		log:       log,
+		mux:       http.NewServeMux(),
+		auth:      newAuthenticator(cfg, log),
+		closing:   make(chan struct{}),
+		backups:   make(chan struct{}, maxConcurrentBackups),
+		documents: newDocumentGate(),
 	}
 	s.registerRoutes()
 	return s
@@ -272,6 +274,11 @@ func (e endpoint) serve(c *request) error {
 	if err := c.selectRoute(); err != nil {
 		return err
 	}
+	release, err := c.admitBody()
+	if err != nil {
+		return err
+	}
+	defer release()
 	return c.route.handler(c)
 }
 
@@ -375,8 +382,9 @@ type request struct {
 	rawBody  []byte
 
 	// Response state.
-	rev     uint64 // the value of Confman-Revision
-	untimed bool   // the request waits by design, so latency metrics skip it
+	beforeSend func() // if set; see admitBody
+	rev        uint64 // the value of Confman-Revision
+	untimed    bool   // the request waits by design, so latency metrics skip it
 }
 
 // newRequest starts a request and sets the headers that every response carries.
@@ -471,7 +479,7 @@ func correlationID(r *http.Request) string {
 }
 
 // boolParams are the boolean query parameters. One that has no value is true.
-var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal"}
+var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal", "replace-empty"}
 
 // parseQuery parses and validates the query string. It rejects parameters that no route of the
 // endpoint accepts, and drops boolean parameters that are false.
@@ -812,9 +820,11 @@ func (c *request) sendJSON(status int, v any) error {
 	return c.send(status, "application/json", append(text, '\n'))
 }
 
-func (c *request) sendText(s string) error {
+func (c *request) sendText(s string) error { return c.sendTextBytes([]byte(s)) }
+
+func (c *request) sendTextBytes(b []byte) error {
 	c.w.Header()["X-Content-Type-Options"] = []string{"nosniff"} // a value may look like HTML
-	return c.send(http.StatusOK, "text/plain; charset=utf-8", []byte(s))
+	return c.send(http.StatusOK, "text/plain; charset=utf-8", b)
 }
 
 // sendNoContent responds with a status and no body.
@@ -824,6 +834,9 @@ func (c *request) sendNoContent(status int) error {
 }
 
 func (c *request) send(status int, mediaType string, b []byte) error {
+	if c.beforeSend != nil {
+		c.beforeSend()
+	}
 	h := c.w.Header()
 	h["Content-Type"] = []string{mediaType}
 	h["Content-Length"] = []string{strconv.Itoa(len(b))}

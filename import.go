@@ -1,5 +1,5 @@
-// This file imports and exports a namespace as a file: ?raw, ?format, and the rules that make it
-// safe to import a file again. "confman import" and "confman export" (cli_import.go) share them.
+// This file imports a file into a namespace: ?raw, ?format, and the rules that make it safe to
+// import a file again. "confman import" (cli_import.go) and "confman set" share them.
 // The formats themselves are in document.go, flatfile.go and envfile.go.
 
 package main
@@ -61,6 +61,10 @@ type parsedFile struct {
 	notes  []string
 	keys   map[string]string // set by resolve: the key that each name refers to
 
+	asWritten  map[string]typedValue // what to encrypt instead of some values; see parseDocumentAsWritten
+	ignoreCase bool                  // in the spellings of a key; see isDotnetFile
+	literal    bool                  // no key refers to another spelling, because the client has chosen its secrets by key
+
 	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites secrets
 	// and recipients, displaces no other keys, and can delete some.
 	verbatim bool
@@ -70,7 +74,7 @@ type parsedFile struct {
 
 // parseFile parses a file in any format. document is as for parseDocument. The error is a problem.
 func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err error) {
-	f = parsedFile{format: format, values: map[string]typedValue{}}
+	f = parsedFile{format: format, values: map[string]typedValue{}, literal: format == formatTyped}
 	switch {
 	case document > 1 && (format == formatEnv || format == formatTyped):
 		return f, errBadRequest.errorf("there is no document %d; this format holds only one", document)
@@ -83,7 +87,12 @@ func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err err
 	case format == formatTyped:
 		f.values, err = parseTyped(b)
 	default:
-		f.values, f.notes, err = parseDocument(format, b, document)
+		f.values, f.asWritten, f.notes, err = parseDocumentAsWritten(format, b, document)
+		if document > 0 {
+			if removed := removeSpringConditions(f.values); removed != nil {
+				f.notes = append(f.notes, "left out "+joinKeys(removed)+", which would apply to every setting in a merged file")
+			}
+		}
 	}
 	if err != nil {
 		return f, err
@@ -121,25 +130,65 @@ func (flat importFile) parsed() (parsedFile, error) {
 	return f, nil
 }
 
-// resolve returns a copy of the file that is indexed by key and fully typed. In a .env file, the
-// variable name of a stored key refers to that key. A key keeps its type if the file gives none.
-func (f parsedFile) resolve(stored map[string]typedValue) (parsedFile, error) {
-	out := f
-	out.values, out.keys, out.notes = map[string]typedValue{}, map[string]string{}, slices.Clone(f.notes)
-	var keys keySet
+// resolveNames returns the key that each name in the file refers to, and a note about those that are
+// spelled differently. In a .env file, the variable name of a stored key also refers to that key.
+func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]string, notes []string, err error) {
+	var variables keySet
 	if f.format == formatEnv {
-		keys = newKeySet(maps.Keys(stored))
+		variables = newKeySet(maps.Keys(stored))
 	}
-	nameOf := map[string]string{}
-	for _, name := range slices.Sorted(maps.Keys(f.values)) {
-		key, v := name, f.values[name]
-		if f.format == formatEnv {
-			var err error
-			if key, err = keys.resolve(name); err != nil {
-				return out, errConflict.quotef("%v", err)
+	keys, names := map[string]string{}, slices.Sorted(maps.Keys(f.values))
+	listed := map[string]typedValue{}
+	for _, name := range names {
+		if keys[name] = name; f.format == formatEnv {
+			if keys[name], err = variables.resolve(name); err != nil {
+				return nil, nil, errConflict.quotef("%v", err)
 			}
 		}
-		out.keys[name] = key
+		listed[keys[name]] = typedValue{}
+	}
+	if f.literal {
+		return keys, nil, nil
+	}
+
+	staying, relativeOf := maps.Clone(stored), f.relatives()
+	maps.DeleteFunc(staying, func(key string, _ typedValue) bool {
+		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		return isDeleted || relativeOf(key) != ""
+	})
+	spellings, err := respell(staying, listed, (&merger{ignoreCase: f.ignoreCase}).id)
+	var respelled []string
+	for _, name := range names {
+		if key, ok := spellings[keys[name]]; ok {
+			keys[name], respelled = key, append(respelled, name+" as "+key)
+		}
+	}
+	if respelled != nil {
+		notes = []string{"using the existing spelling of the same setting: " + joinKeys(respelled)}
+	}
+	return keys, notes, err
+}
+
+// resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type if the
+// file gives none.
+func (f parsedFile) resolve(stored map[string]typedValue) (out parsedFile, err error) {
+	out = f
+	if out.keys, out.notes, err = f.resolveNames(stored); err != nil {
+		return out, err
+	}
+	out.values, out.asWritten, out.notes = map[string]typedValue{}, map[string]typedValue{}, slices.Concat(f.notes, out.notes)
+	nameOf := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(f.values)) {
+		key, v := out.keys[name], f.values[name]
+		if written, ok := f.asWritten[name]; ok {
+			out.asWritten[key] = written
+		}
+		if f.format == formatProperties && key != name { // it has no types, and the key came from a file that had
+			v.Type = ""
+		}
+		if isUntyped := f.format == formatEnv || f.format == formatProperties; isUntyped && v == (typedValue{}) && stored[key].isNull() { // as it was exported
+			v = stored[key]
+		}
 		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
 			return out, duplicateNameError(other, name, key)
 		} else if ok {
@@ -198,7 +247,7 @@ func keptType(old typedValue, value string) string {
 func (f parsedFile) selectKeys(names []string) (selected []string, err error) {
 	keys := newKeySet(maps.Keys(f.values))
 	for _, name := range names {
-		key, err := keys.resolve(name)
+		key, err := keys.resolve(cmp.Or(f.keys[name], name))
 		if err != nil {
 			return nil, errBadRequest.quotef("%v", err)
 		}
@@ -233,6 +282,15 @@ func (f *parsedFile) protect(stored map[string]typedValue, mayReplace func(key s
 	}
 }
 
+// keepText restores the original text of the values that are about to be encrypted.
+func (f *parsedFile) keepText(isSelected func(key string) bool) {
+	for key, v := range f.asWritten {
+		if _, ok := f.values[key]; ok && isSelected(key) {
+			f.values[key] = v
+		}
+	}
+}
+
 // planImport returns the changes that import a resolved file into a namespace, and notes that name
 // what is kept and what is deleted. With prune, it also deletes the keys that the file omits, except
 // for those that it could not have set: secrets and recipients or, for a verbatim .env file, the
@@ -261,7 +319,7 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 		f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
 	}
 
-	var kept, displaced []string
+	var kept, omitted, displaced []string
 	for _, key := range slices.Sorted(maps.Keys(f.values)) {
 		switch v := f.values[key]; {
 		case v.Value != redactedValue || f.verbatim:
@@ -292,8 +350,12 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 			changes = append(changes, change{Key: key})
 		default:
 			after = append(after, key)
-			if prune && !f.verbatim && isEncrypted(stored[key].Value) {
+			switch {
+			case f.verbatim || key == recipientsKey:
+			case prune:
 				kept = append(kept, key)
+			default:
+				omitted = append(omitted, key)
 			}
 		}
 	}
@@ -301,6 +363,9 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 	notes.Notes = f.notes
 	notes.addNote(codeSecretsKept, kept,
 		"kept the existing secrets "+joinKeys(kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
+	if omitted != nil {
+		notes.Notes = append(notes.Notes, "kept the keys that the file lacks: "+joinKeys(omitted))
+	}
 	if displaced != nil {
 		notes.Notes = append(notes.Notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))
 	}
@@ -358,10 +423,11 @@ func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedVa
 		return ok
 	}
 	var ambiguous, hidden []string
-	_, names := exportedNames(keys)
+	_, _, names := exportNaming.names(slices.Values(keys))
 	for _, name := range slices.Sorted(maps.Keys(names.collisions)) {
 		switch pair := names.collisions[name]; {
 		case !slices.ContainsFunc([]string{name, pair[0], pair[1]}, inFile):
+		case names.keys[name] != name && (stored[pair[0]] == typedValue{} || stored[pair[1]] == typedValue{}): // see clashNotes
 		case names.keys[name] != name:
 			ambiguous = append(ambiguous, fmt.Sprintf("%s and %s (%s)", describe(pair[0]), describe(pair[1]), name))
 		default:
@@ -378,68 +444,6 @@ func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedVa
 			"; delete the key that you do not need")
 	}
 	return notes
-}
-
-// exportedNames returns keys by their names in an exported .env file. A key that is a valid
-// variable name keeps its spelling, as it did on import. The index holds the collisions.
-func exportedNames(keys []string) (map[string]string, *envNameIndex) {
-	slices.Sort(keys)
-	byName, index := map[string]string{}, newKeySet(slices.Values(keys)).names
-	for _, key := range keys {
-		name := key
-		if !isShellVariable(key) {
-			name = envName(key)
-		}
-		if other, taken := byName[name]; taken {
-			index.collisions[name] = [2]string{other, key}
-		}
-		byName[name] = key
-	}
-	return byName, index
-}
-
-// exportedVariables returns values by their names in an exported .env file.
-func exportedVariables(values map[string]typedValue) (map[string]string, error) {
-	keys, index := exportedNames(slices.Collect(maps.Keys(values)))
-	variables := map[string]string{}
-	for name, key := range keys {
-		variables[name] = values[key].Value
-	}
-	return variables, index.check()
-}
-
-// renderFile is the inverse of parseFile. The error is a problem.
-func renderFile(format fileFormat, values map[string]typedValue) ([]byte, error) {
-	if format != formatEnv {
-		return renderDocument(format, values)
-	}
-	variables, err := exportedVariables(values)
-	if err != nil {
-		return nil, err
-	}
-	text, err := formatEnvFile(variables, false)
-	return []byte(text), err
-}
-
-// exportFile returns a namespace as a file in ?format, without its recipients.
-func (s *server) exportFile(c *request) error {
-	format, err := parseFormat(c.query.Get("format"))
-	if err != nil {
-		return err
-	}
-	values := map[string]typedValue{}
-	if err := s.eachEntry(c, func(e *entry) { values[e.Key] = typedValue{e.Value, e.Type} }); err != nil {
-		return err
-	}
-	delete(values, recipientsKey)
-	b, err := renderFile(format, values)
-	if err != nil {
-		return err
-	}
-	if format == formatJSON {
-		return c.send(http.StatusOK, "application/json", b)
-	}
-	return c.sendText(string(b))
 }
 
 // importDocument imports a file in ?format.
@@ -461,7 +465,7 @@ func (s *server) importFlatFile(c *request) error {
 	if err != nil {
 		return err
 	}
-	f.isProbe = c.isProbe()
+	f.literal, f.isProbe = true, c.isProbe()
 	return s.importParsed(c, f)
 }
 

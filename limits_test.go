@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -619,4 +620,77 @@ var trickyValues = []string{
 	"", " ", "two words", " both ends ", "it's", `say "hi"`, `back\slash\`, "$(touch broken)", "`touch broken`",
 	"$HOME ${HOME}", "line\nfeed\n", "tab\there", "# no comment",
 	"a=b=c", "ü€😀", "'", `"`, `\`, "\r\n", `'"$x\`,
+}
+
+// TestDocumentMemory sends ten large imports or exports at once, and bounds the node's peak memory.
+func TestDocumentMemory(t *testing.T) {
+	const path, limit = "/api/v1/config/web", 512 << 20
+	list := func(item string, n int) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
+	lines := func(format string, n int) string {
+		var b strings.Builder
+		for i := range n {
+			fmt.Fprintf(&b, format, i)
+		}
+		return b.String()
+	}
+	array := list("1", 495_000)
+	for _, tc := range []struct {
+		name, query, body string
+		stored            string // the value of each key, for a read
+		keys              int
+	}{
+		{name: "too many values", query: "format=yaml", body: "a: " + list("1", 1_000_000)},
+		{name: "yaml array", query: "format=yaml", body: "a: " + list("1", 545_000)},
+		{name: "yaml mappings", query: "format=yaml", body: "a: " + list("{a}", 272_000)},
+		{name: "yaml comments", query: "format=yaml", body: "a: 1\n" + strings.Repeat("#\n\n", 545_000)},
+		{name: "yaml aliases", query: "format=yaml", body: `a: &a "` + strings.Repeat(`\0`, 16_000) + "\"\nb: " + list("*a", 1000)},
+		{name: "json", query: "format=json", body: `{"a":` + list("1", 545_000) + "}"},
+		{name: "toml array", query: "format=toml", body: "a=" + list("1", 545_000)},
+		{name: "toml tables", query: "format=toml", body: lines("%d"+strings.Repeat(".a", 90)+"=1\n", 6000)},
+		{name: "properties", query: "format=properties", body: strings.Repeat("a\n", 545_000)},
+		{name: "env", body: lines("A%x=\n", 250_000)},
+		{name: "export properties", query: "format=properties", stored: array, keys: 2},
+		{name: "export long names", query: "format=properties", stored: `{"` + strings.Repeat("n", 50) + `":` + array + "}", keys: 2},
+		{name: "export yaml", query: "format=yaml", stored: array, keys: 2},
+		{name: "export env", query: "raw", stored: array, keys: 16},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			n := startCluster(t, 1).leader()
+			for i := range tc.keys {
+				if resp := n.request(t, "PUT", fmt.Sprintf("%s/k%d?raw&type=json", path, i), tc.stored); resp.status != 201 {
+					t.Fatal(resp)
+				}
+			}
+			method, query := "PATCH", "?raw&dry-run&"+tc.query
+			if tc.keys > 0 {
+				method, query = "GET", "?"+tc.query
+			}
+			statuses := make([]int, 10)
+			var wg sync.WaitGroup
+			for i := range statuses {
+				wg.Go(func() {
+					req, _ := http.NewRequest(method, n.url+path+query, strings.NewReader(tc.body))
+					req.Header.Set("X-API-Key", adminKey)
+					resp, err := http.DefaultClient.Do(req)
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					defer resp.Body.Close()
+					io.Copy(io.Discard, resp.Body)
+					statuses[i] = resp.StatusCode
+				})
+			}
+			wg.Wait()
+
+			status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
+			_, field, _ := strings.Cut(string(status), "VmHWM:")
+			var kib int
+			fmt.Sscan(field, &kib)
+			t.Logf("peak %d MiB, statuses %v", kib>>10, statuses)
+			if err != nil || kib == 0 || kib<<10 > limit {
+				t.Errorf("got a peak of %d MiB, %v; want at most %d", kib>>10, err, limit>>20)
+			}
+		})
+	}
 }

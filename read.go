@@ -554,7 +554,7 @@ const maxSearchBytes = 8 << 20
 func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 	// If the namespace's name alone matches the query, ignore it, or every entry would match.
 	prefix := strings.ToLower(ns) + "/"
-	if query.matches(strings.ToLower(ns)) {
+	if query.matches(strings.ToLower(ns), "", "") {
 		prefix = ""
 	}
 	for r := range v.entries(ns, "", from) {
@@ -566,7 +566,7 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 		comment, size := v.lastComment(r)
 
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
-		if query.matches(text) {
+		if query.matches(text, prefix, e.Key) {
 			item := marshalInTx(searchMatch{*e, comment})
 			if !p.add(string(r.key), item) {
 				return
@@ -577,10 +577,15 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 	}
 }
 
-// matches reports whether lowercase text contains every word of the query.
-func (s *search) matches(text string) bool {
+// matches reports whether every word of the query is in lowercase text, or in any spelling of a key,
+// including its variable name.
+func (s *search) matches(text, prefix, key string) bool {
 	for _, word := range s.words {
-		if !strings.Contains(text, word) {
+		if strings.Contains(text, word) {
+			continue
+		}
+		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), settingID(word)) &&
+			!strings.Contains(prefix+strings.ToLower(envName(key)), word) {
 			return false
 		}
 	}

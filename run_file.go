@@ -31,6 +31,7 @@ type fileWriter struct {
 	validator string      // a shell command line, or empty
 	validated layers      // the settings that the validator accepted last
 	installed [][]byte    // what the files hold after the last successful install
+	warned    []string    // the warnings about the latest settings, which are not repeated
 	exposed   []string    // the files that warnIfExposed has reported
 }
 
@@ -57,6 +58,9 @@ type installError struct {
 // install writes and validates the files for valid settings. If that fails, the files are as they
 // were. It returns a signalError if one of stopSignals interrupts it.
 func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
+	warnings := ls.warnings()
+	printNotes(withoutStrings(warnings, w.warned))
+	w.warned = warnings
 	files := ls[0].delivery.files
 	if files == nil {
 		return nil

@@ -154,9 +154,9 @@ func (ls layers) sameOutput(other layers) bool {
 func (ls layers) warnings() []string {
 	o := ls.output()
 	if slices.ContainsFunc(ls[0].delivery.files, func(f managedFile) bool { return f.format == formatEnv }) {
-		return append(o.notes, envFileNotes(o.env, true)...)
+		o.notes = append(o.notes, envFileNotes(o.env, true)...)
 	}
-	return o.notes
+	return uniqueStrings(o.notes) // each file has its own merge
 }
 
 // commandEnv returns the variables that the command receives.

@@ -124,6 +124,7 @@ func (c *request) document() (parsedFile, error) {
 		return f, err
 	}
 	isSelected := func(key string) bool { return selected == nil || slices.Contains(selected, key) }
+	f.keepText(isSelected)
 	f.protect(stored, isSelected)
 
 	plaintexts := maps.Clone(f.values)
@@ -132,7 +133,7 @@ func (c *request) document() (parsedFile, error) {
 	for key, secret := range secrets {
 		f.values[key] = typedValue{secret, "string"}
 	}
-	f.format = formatTyped
+	f.format, f.literal = formatTyped, true
 	return f, err
 }
 
@@ -143,6 +144,11 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	if !c.opts.seal && !isBatch {
 		return forwardedWrite{query: c.r.URL.RawQuery, body: c.rawBody}, nil
 	}
+	release, err := c.admitBody()
+	if err != nil {
+		return w, err
+	}
+	defer release()
 	query := url.Values{}
 	maps.Copy(query, c.query)
 	query.Del("seal")

@@ -69,6 +69,11 @@ func (x *envNameIndex) collisionError(name string) error {
 
 // checkAfter returns a 409 if applying changes to the existing keys would create a new collision.
 func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) error {
+	return x.after(existing, changes).check()
+}
+
+// after returns the index after changes to the existing keys, with only the new collisions.
+func (x *envNameIndex) after(existing map[string]bool, changes []change) *envNameIndex {
 	after, changed := newEnvNameIndex(), map[string]bool{}
 	for _, ch := range changes {
 		changed[ch.Key] = true
@@ -85,7 +90,7 @@ func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) er
 		_, existed := x.collisions[name]
 		return existed
 	})
-	return after.check()
+	return after
 }
 
 // A naming selects the variables that stand for keys. By default a key has its envName, unless that
@@ -141,6 +146,16 @@ func (n naming) variables(values map[string]typedValue) (variables map[string]st
 		variables[name] = values[key].text()
 	}
 	return variables, notes, index.check()
+}
+
+// render returns settings as a .env file; see formatEnvFile. The error is a problem.
+func (n naming) render(values map[string]typedValue, plain bool) ([]byte, error) {
+	variables, _, err := n.variables(values)
+	if err != nil {
+		return nil, err
+	}
+	text, err := formatEnvFile(variables, plain)
+	return []byte(text), err
 }
 
 // isProtectedVariable reports whether overriding a variable by accident would break most programs.

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"net/url"
@@ -126,17 +127,87 @@ func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
 	if err := s.checkTemporarySecrets(c, cmd); err != nil {
 		return nil, err
 	}
+	clashes, err := s.clashNotes(cmd)
+	if err != nil {
+		return nil, err
+	}
 	if c.opts.dryRun {
-		return s.dryRun(c, cmd, notes)
+		res, err := s.dryRun(c, cmd, notes)
+		if err == nil {
+			res.clashes = clashes
+		}
+		return res, err
 	}
 	res, err := s.node.propose(cmd, c.deadline())
 	if res != nil {
 		c.setRevision(max(res.rev, s.store.applied().Revision))
 	}
 	if err == nil && res.changed > 0 {
-		res.notes = append(notes, s.ruleNotes(cmd.NS)...)
+		res.notes, res.clashes = append(notes, s.ruleNotes(cmd.NS)...), clashes
 	}
 	return res, err
+}
+
+// clashNotes warns about the keys that a command would leave unusable as variables, or in a document.
+// It is advice: a concurrent write can cause a clash that neither reports.
+func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
+	if cmd.Changes == nil {
+		return notes, nil
+	}
+	return inView(s.store, func(v *view) (notes responseExtras) {
+		isSet := map[string]bool{} // by changed key
+		var added, names []string
+		for _, ch := range cmd.Changes {
+			isSet[ch.Key] = ch.Value != nil
+			if exists := v.record(bucketEntries, entryKey(cmd.NS, ch.Key)) != nil; exists != isSet[ch.Key] {
+				if names = append(names, envName(ch.Key)); !exists {
+					added = append(added, ch.Key)
+				}
+			}
+		}
+		if names == nil {
+			return notes
+		}
+
+		before := newKeySet(slices.Values([]string{}))
+		for r := range v.entriesByVariable(cmd.NS, names) {
+			before.exists[r.name()] = true
+			before.names.add(r.name())
+		}
+		var keys, pairs []string
+		collisions := before.names.after(before.exists, cmd.Changes).collisions
+		for _, name := range slices.Sorted(maps.Keys(collisions)) {
+			pair := collisions[name]
+			keys, pairs = append(keys, pair[:]...), append(pairs, fmt.Sprintf("%s and %s (%s)", pair[0], pair[1], name))
+		}
+		notes.addNote(codeVariableCollision, keys,
+			"keys that share a variable name can be read as files, but not as variables: "+joinKeys(pairs))
+
+		parents := v.parentValues(cmd.NS, added, isSet)
+		notes.addNote(codeValueAndParent, parents,
+			"keys that are both a value and a parent cannot be written to a file; delete or rename "+joinKeys(parents))
+		return notes
+	})
+}
+
+// parentValues returns the keys that adding some makes both a value and a parent. isSet holds whether
+// each key that the same write changes will exist.
+func (v *view) parentValues(ns string, added []string, isSet map[string]bool) (parents []string) {
+	for _, key := range added {
+		for parent := range keyAncestors(key) {
+			if set, changes := isSet[parent]; set || !changes && v.record(bucketEntries, entryKey(ns, parent)) != nil {
+				parents = append(parents, parent)
+			}
+		}
+		for r := range v.entries(ns, key+"/", "") {
+			if set, changes := isSet[r.name()]; set || !changes {
+				parents = append(parents, key)
+				break
+			}
+		}
+	}
+	slices.Sort(parents)
+	return slices.Compact(parents)
 }
 
 // prepareChanges sorts and bounds the changes of c. The state machine relies on their keys being
@@ -306,7 +377,8 @@ func (c *request) sendWriteResult(op opName, res *result, extras responseExtras)
 	if res.etag != 0 && op != opDelete {
 		c.setETag(res.etag)
 	}
-	extras.Notes = slices.Concat(extras.Notes, res.notes)
+	extras.Notes = slices.Concat(extras.Notes, res.clashes.Notes, res.notes)
+	extras.Coded = slices.Concat(extras.Coded, res.clashes.Coded)
 	if res.dryRun {
 		return c.sendDiff(res.diff, extras)
 	}

@@ -1,0 +1,165 @@
+// This file serves a whole namespace as one file: ?raw, ?map and ?format. A document takes far more
+// memory than its text, so this file also bounds how many large ones a node renders or parses at a time.
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	"golang.org/x/sync/semaphore"
+)
+
+// getEnvFile returns a namespace as NAME=VALUE lines.
+func (s *server) getEnvFile(c *request) error {
+	return s.sendRendered(c, formatEnv, func(values map[string]typedValue, _ renderLimit) ([]byte, error) {
+		return naming{own: c.query.Has("own"), roundTrip: true}.render(values, c.query.Has("plain"))
+	})
+}
+
+// getMap returns a namespace as one JSON object, in the form that PATCH accepts.
+func (s *server) getMap(c *request) error {
+	return s.sendRendered(c, formatJSON, func(values map[string]typedValue, _ renderLimit) ([]byte, error) {
+		return marshalMap(values), nil
+	})
+}
+
+// exportFile returns a namespace as a file in ?format, without its recipients.
+func (s *server) exportFile(c *request) error {
+	format, err := parseFormat(c.query.Get("format"))
+	if err != nil {
+		return err
+	}
+	return s.sendRendered(c, format, func(values map[string]typedValue, limit renderLimit) ([]byte, error) {
+		delete(values, recipientsKey)
+		if format == formatEnv {
+			return exportNaming.render(values, false)
+		}
+		return limit.render(format, values)
+	})
+}
+
+// marshalMap returns values as a line with one JSON object, in the form that PATCH accepts.
+func marshalMap(values map[string]typedValue) []byte {
+	object := []byte("{")
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		if len(object) > 1 {
+			object = append(object, ',')
+		}
+		name, _ := json.Marshal(key) // cannot fail: it is valid UTF-8
+		object = append(append(append(object, name...), ':'), jsonValue(values[key])...)
+	}
+	return append(object, "}\n"...)
+}
+
+// jsonValue encodes a value for marshalMap: verbatim if PATCH would restore the same value and
+// type from it, and as a string otherwise.
+func jsonValue(e typedValue) jsontext.Value {
+	text := jsontext.Value(e.Value)
+	typeMatches := e.Type != "string" && e.Type == inferType(text.Kind())
+	roundTrips := typeMatches && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
+	// The enclosing object adds one level of nesting.
+	if roundTrips && findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
+		return text
+	}
+	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
+	return quoted
+}
+
+// A documentGate bounds the memory of large documents. Small ones never wait for it.
+type documentGate struct {
+	turn   *semaphore.Weighted // held while one is parsed and planned, or rendered
+	unsent *semaphore.Weighted // the bytes of those that clients are still receiving
+}
+
+func newDocumentGate() documentGate {
+	return documentGate{semaphore.NewWeighted(1), semaphore.NewWeighted(2 * maxDocumentBytes)}
+}
+
+// smallDocument is what a request may parse or render without a turn: about 10 MB of memory.
+var smallDocument = renderLimit{nodes: 25_000, bytes: 1 << 20}
+
+var errDocumentsBusy = errUnavailable.errorf("this node is busy with other large imports or exports; try again")
+
+// admitBody waits for a turn if the request writes many keys or values. The turn ends with release, or
+// when the response starts, because the client may receive it slowly.
+func (c *request) admitBody() (release func(), err error) {
+	isBulk := c.route.method != http.MethodGet && (c.route.pattern == "/api/v1/config/{ns}" || c.route.pattern == batchPath)
+	mayHaveAliases := strings.HasPrefix(strings.ToLower(c.query.Get("format")), "y") && bytes.ContainsRune(c.rawBody, '&')
+	if !isBulk || countBytes(c.rawBody, ",.:?[{#-\r\n") <= smallDocument.nodes && !mayHaveAliases {
+		return func() {}, nil
+	}
+	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
+	defer cancel()
+	if c.s.documents.turn.Acquire(ctx, 1) != nil {
+		return nil, errDocumentsBusy
+	}
+	c.beforeSend = sync.OnceFunc(func() { c.s.documents.turn.Release(1) })
+	return c.beforeSend, nil
+}
+
+// sendRendered responds with the requested namespace as a file. If that turns out to be large, it starts
+// again after waiting for a turn, so that it holds nothing while it waits and sends nothing stale.
+func (s *server) sendRendered(c *request, format fileFormat, render func(map[string]typedValue, renderLimit) ([]byte, error)) error {
+	attempt := func(maxBytes int, limit renderLimit) ([]byte, error) {
+		values, err := s.readValues(c, maxBytes)
+		if err != nil {
+			return nil, err
+		}
+		return render(values, limit)
+	}
+	send := func(b []byte, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case format == formatJSON:
+			return c.send(http.StatusOK, "application/json", b)
+		}
+		return c.sendTextBytes(b)
+	}
+	if b, err := attempt(smallDocument.bytes, smallDocument); !errors.Is(err, errTooLarge) {
+		return send(b, err)
+	}
+
+	ctx, cancel := context.WithTimeout(c.r.Context(), responseTimeout)
+	defer cancel()
+	reserved := int64(maxDocumentBytes)
+	if s.documents.unsent.Acquire(ctx, reserved) != nil {
+		return errDocumentsBusy
+	}
+	defer func() { s.documents.unsent.Release(reserved) }()
+	if s.documents.turn.Acquire(ctx, 1) != nil {
+		return errDocumentsBusy
+	}
+	endTurn := sync.OnceFunc(func() { s.documents.turn.Release(1) })
+	defer endTurn()
+	b, err := attempt(maxEnvFileSize, renderLimit{maxDocumentNodes, maxDocumentBytes})
+	endTurn()
+	unused := max(reserved-int64(cap(b)), 0)
+	s.documents.unsent.Release(unused)
+	reserved -= unused
+	return send(b, err)
+}
+
+// readValues returns the values of the requested namespace, or a 413 if they exceed maxBytes.
+func (s *server) readValues(c *request, maxBytes int) (map[string]typedValue, error) {
+	values, size := map[string]typedValue{}, 0
+	err := s.scanEntries(c, "", func(r *record) bool {
+		e := r.entry()
+		values[e.Key] = typedValue{e.Value, e.Type}
+		size += len(e.Key) + len(e.Value)
+		return size <= maxBytes
+	})
+	if err == nil && size > maxBytes {
+		err = errTooLarge.errorf("the namespace exceeds %d bytes; omit %s to read it in pages", maxBytes, c.route.selector)
+	}
+	return values, err
+}
