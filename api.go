@@ -486,6 +486,11 @@ func commonPrefix(a, b string) string {
 	return a[:n]
 }
 
+// withoutStrings returns the elements of list that are not in exclude.
+func withoutStrings(list, exclude []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(exclude, s) })
+}
+
 // isID reports whether s consists of 1 to maxLen ASCII letters, digits, dots, underscores and
 // hyphens.
 func isID(s string, maxLen int) bool {
@@ -766,6 +771,11 @@ func parseDuration(text string) (time.Duration, error) {
 		return 0, errors.New("expected a duration such as 30s, 5m or 1d")
 	}
 	return time.Duration(seconds) * time.Second, nil
+}
+
+// normalizeWords lowercases text and collapses whitespace.
+func normalizeWords(text string) string {
+	return strings.Join(strings.Fields(strings.ToLower(text)), " ")
 }
 
 // A durationFlag is a flag.Value in the syntax of parseDuration.

@@ -21,7 +21,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"iter"
 	"math"
 	"os"
 	"slices"
@@ -720,37 +719,10 @@ func normalizeComment(s string) string {
 	return s
 }
 
-// A keySet indexes the keys of a namespace, both as stored and by environment variable name.
-type keySet struct {
-	exists map[string]bool
-	names  *envNameIndex
-}
-
-func newKeySet(keys iter.Seq[string]) keySet {
-	set := keySet{map[string]bool{}, newEnvNameIndex()}
-	for key := range keys {
-		set.exists[key] = true
-		set.names.add(key)
-	}
-	return set
-}
-
 // fetchKeys returns the keys of a namespace. The set is empty after an error.
 func (c *cli) fetchKeys(ctx context.Context, ref reference, level consistency) (keySet, error) {
 	keys, err := c.listKeyNames(ctx, ref, level)
 	return newKeySet(slices.Values(keys)), err
-}
-
-// resolve returns the key that name refers to: an exact match, or else the key whose environment
-// variable name it is. If there is neither, it returns name.
-func (k keySet) resolve(name string) (string, error) {
-	if k.exists[name] {
-		return name, nil
-	}
-	if _, ambiguous := k.names.collisions[name]; ambiguous {
-		return "", errors.New(asProblem(k.names.collisionError(name)).detail)
-	}
-	return cmp.Or(k.names.keys[name], name), nil
 }
 
 // resolveKey is like keySet.resolve, but fetches the keys only if name could be the variable name

@@ -579,8 +579,3 @@ func uniqueStrings(lists ...[]string) (unique []string) {
 	}
 	return unique
 }
-
-// withoutStrings returns the elements of list that are not in exclude.
-func withoutStrings(list, exclude []string) []string {
-	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(exclude, s) })
-}

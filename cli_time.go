@@ -118,11 +118,6 @@ func formatLocal(t time.Time, layout string) string {
 
 func inPastError(text string) error { return fmt.Errorf("%s is in the past", text) }
 
-// normalizeWords lowercases text and collapses whitespace.
-func normalizeWords(text string) string {
-	return strings.Join(strings.Fields(strings.ToLower(text)), " ")
-}
-
 // parseDateTime parses a day, a time of day, or both. direction selects the occurrence of an
 // incomplete date: -1 for the previous one and 1 for the next.
 func parseDateTime(words string, now time.Time, direction int) (r timeRange, ok bool) {

@@ -1,12 +1,15 @@
-// Tests of the two dependency rules of the package.
+// Tests of the dependency rules of the package.
 
 package main
 
 import (
 	"go/ast"
+	"go/build"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -70,4 +73,47 @@ func TestStoreIsIndependent(t *testing.T) {
 			t.Errorf("%s: method %s uses %v", file, method.Name, found)
 		}
 	}, "*.go")
+}
+
+// TestServerIsIndependent checks that the server, and the code that it shares with the CLI, use no
+// name from the CLI's files. Only main.go knows both.
+func TestServerIsIndependent(t *testing.T) {
+	t.Parallel()
+	isCLI := regexp.MustCompile(`^(cli|client|run|password)[._]`).MatchString
+	pkg, err := build.ImportDir(".", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fset := token.NewFileSet()
+	var files []*ast.File
+	for _, name := range pkg.GoFiles {
+		file, err := parser.ParseFile(fset, name, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, decl := range file.Decls {
+			if f, ok := decl.(*ast.FuncDecl); ok && isCLI(name) {
+				f.Body = nil // saves time
+			}
+		}
+		files = append(files, file)
+	}
+	// Without an importer, other packages are errors, but the package's own names are resolved.
+	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
+	(&types.Config{Error: func(error) {}}).Check("main", fset, files, &info)
+
+	usesInMain := 0
+	for id, object := range info.Uses {
+		use, declaration := fset.Position(id.Pos()), fset.Position(object.Pos())
+		switch {
+		case !isCLI(declaration.Filename) || isCLI(use.Filename):
+		case use.Filename == "main.go":
+			usesInMain++
+		default:
+			t.Errorf("%s uses %s from %s; move it to a shared file", use, id.Name, declaration.Filename)
+		}
+	}
+	if usesInMain == 0 {
+		t.Error("found no use of the CLI in main.go, so names were not resolved")
+	}
 }

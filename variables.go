@@ -4,6 +4,8 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -70,6 +72,33 @@ func (x *envNameIndex) collisionError(name string) error {
 // checkAfter returns a 409 if applying changes to the existing keys would create a new collision.
 func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) error {
 	return x.after(existing, changes).check()
+}
+
+// A keySet indexes the keys of a namespace, both as stored and by environment variable name.
+type keySet struct {
+	exists map[string]bool
+	names  *envNameIndex
+}
+
+func newKeySet(keys iter.Seq[string]) keySet {
+	set := keySet{map[string]bool{}, newEnvNameIndex()}
+	for key := range keys {
+		set.exists[key] = true
+		set.names.add(key)
+	}
+	return set
+}
+
+// resolve returns the key that name refers to: an exact match, or else the key whose environment
+// variable name it is. If there is neither, it returns name.
+func (k keySet) resolve(name string) (string, error) {
+	if k.exists[name] {
+		return name, nil
+	}
+	if _, ambiguous := k.names.collisions[name]; ambiguous {
+		return "", errors.New(asProblem(k.names.collisionError(name)).detail)
+	}
+	return cmp.Or(k.names.keys[name], name), nil
 }
 
 // after returns the index after changes to the existing keys, with only the new collisions.
