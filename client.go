@@ -429,6 +429,9 @@ func (c *apiClient) withETag(ctx context.Context, w writeRequest, send func(cont
 		if err != nil {
 			return err
 		}
+		if current.entries != nil && !current.version.exists() {
+			return fmt.Errorf("cannot update %s safely without an ETag; a proxy may be altering responses", w.ns)
+		}
 		for key, revision := range revisions {
 			if isUnrelated = current.entries[key].Revision == revision; !isUnrelated {
 				return errPrecondition

@@ -329,6 +329,27 @@ func TestClientForeignResponses(t *testing.T) {
 	}
 }
 
+// TestClientWithoutETags checks the commands behind a proxy that removes ETags: those that need none
+// work, and the others name the cause.
+func TestClientWithoutETags(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "client-no-tags"
+	n.put(t, ns+"-from", "A", "1")
+	n.put(t, ns, "A", "2")
+	proxy := newNodeProxy(t, n)
+	proxy.ModifyResponse = func(resp *http.Response) error {
+		resp.Header.Del("ETag")
+		return nil
+	}
+	url, _ := newCountingServer(t, proxy.ServeHTTP)
+	s := newShell(t, adminKey, &node{url: url})
+	s.mustRun("set", ns, "A=3")
+	s.mustFail(1, "without an ETag", "copy", ns+"-from", ns, "-y")
+	if got := s.mustRun("get", ns); got != "A=3\n" {
+		t.Errorf("got %q, want A=3", got)
+	}
+}
+
 // TestClientProxiedETags checks that conditional writes and long polls work through a proxy that
 // alters ETags, and that "confman run" polls at most once a second even if long polls do not block.
 func TestClientProxiedETags(t *testing.T) {
