@@ -537,8 +537,10 @@ type responseExtras struct {
 	Searched *int     `json:"searched,omitzero"` // number of entries that a search scanned
 
 	Coded       []codedNote      `json:"codedNotes,omitzero"`  // those of Notes that have a code
-	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
+	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose part of the list is missing
 	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
+
+	DroppedBefore string `json:"droppedBefore,omitzero"` // a list of readers may lack reads before this time
 }
 
 // addNote adds a note that has a code, unless it concerns no keys.
@@ -579,13 +581,23 @@ type keyInfo struct {
 	Name string `json:"name"`
 	keyPolicy
 	Source   string  `json:"source"`   // "cluster" or "file"
-	LastUsed *string `json:"lastUsed"` // on this node since startup; null if unused
+	LastUsed *string `json:"lastUsed"` // on any node; null if unused
 
 	// ETag is for If-Match. It needs headerInclude, and keys from the configuration file have none.
 	ETag string `json:"etag,omitzero"`
 
 	// MatchedKeys names the keys whose permissions an SSO user inherits. Other keys omit it.
 	MatchedKeys []string `json:"through,omitzero"`
+}
+
+// A readRecord summarizes a principal's successful reads of a namespace.
+type readRecord struct {
+	Namespace string    `json:"namespace"`
+	Principal string    `json:"principal"`
+	FirstRead time.Time `json:"firstRead"`
+	LastRead  time.Time `json:"lastRead"`
+	Source    string    `json:"source"` // the client's IP address in the last read
+	APIKey    string    `json:"apiKey"` // the name of the API key that allowed it
 }
 
 // A clusterStatus is the response of GET /api/v1/cluster.

@@ -22,7 +22,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -291,9 +290,8 @@ type keyRing struct {
 // A ringKey is an API key with its runtime state.
 type ringKey struct {
 	apiKey
-	lastUsed atomic.Int64 // on this node, in Unix seconds
-	caller   caller
-	cancel   context.CancelFunc // cancels caller.ctx
+	caller caller
+	cancel context.CancelFunc // cancels caller.ctx
 
 	warnedExpiring bool // used only by warnExpiring
 }
@@ -316,10 +314,7 @@ func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
 		}
 
 		next := &ringKey{apiKey: k}
-		if old != nil {
-			next.lastUsed.Store(old.lastUsed.Load())
-		}
-		next.caller = caller{principal: k.Principal, grants: k.grants()}
+		next.caller = caller{principal: k.Principal, grants: k.grants(), keys: []*ringKey{next}}
 		if k.User != nil {
 			next.caller.user = &next.apiKey
 		}
@@ -358,7 +353,6 @@ func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
 	if k == nil {
 		return caller{}, errUnknownKey
 	}
-	k.lastUsed.Store(time.Now().Unix())
 	if k.expired() && k.User != nil {
 		return k.caller, errLoginExpired
 	}
@@ -382,9 +376,8 @@ func (ring *keyRing) inherit(who caller, issuer string, match func(requiredClaim
 	who.ctx = ring.ctx
 	who.grants = nil
 	for _, k := range ring.matching(issuer, match) {
-		k.lastUsed.Store(time.Now().Unix())
 		who.grants = append(who.grants, k.grants()...)
-		who.matchedKeys = append(who.matchedKeys, k.Name)
+		who.keys = append(slices.Clip(who.keys), k)
 	}
 	sortGrants(who.grants)
 	return who
@@ -473,7 +466,10 @@ func (a *authenticator) listAPIKeys(c *request) error {
 	}
 	a.loadKeys() // watchKeys may not have seen the latest change yet
 
-	infos := a.ring.Load().list()
+	c.recordUse(http.StatusOK) // so that the caller's own API key does not appear unused
+	usage, unread := c.s.collectUsage(c, usageQuery{keys: true})
+	pg.extras.UnreadNodes = unread
+	infos := a.ring.Load().list(usage.LastUsed)
 	for _, id := range slices.Sorted(maps.Keys(infos)) {
 		if id < pg.from {
 			continue
@@ -495,7 +491,7 @@ func (a *authenticator) listAPIKeys(c *request) error {
 
 // list describes each key once, however many secrets it has. The map keys are pagination cursors
 // and sort in listing order.
-func (ring *keyRing) list() map[string]keyInfo {
+func (ring *keyRing) list(lastUsed map[string]time.Time) map[string]keyInfo {
 	infos := map[string]keyInfo{}
 	for i, k := range ring.keys {
 		id := k.Name + "\x00"
@@ -518,11 +514,8 @@ func (ring *keyRing) list() map[string]keyInfo {
 				}
 			}
 		}
-		if used := k.lastUsed.Load(); used != 0 {
-			t := formatUTCSeconds(time.Unix(used, 0))
-			if info.LastUsed == nil || *info.LastUsed < t {
-				info.LastUsed = &t
-			}
+		if used, ok := lastUsed[k.usageID()]; ok {
+			info.LastUsed = new(formatUTCSeconds(used))
 		}
 		infos[id] = info
 	}
@@ -771,7 +764,7 @@ func (a *authenticator) checkAdminRemains(c *request, name string) error {
 			adminRemains = adminRemains || k.isFullAdmin()
 			continue
 		}
-		isOwn := k.caller.digest == c.caller.digest || slices.Contains(c.caller.matchedKeys, k.Name)
+		isOwn := slices.ContainsFunc(c.caller.keys, func(own *ringKey) bool { return own.usageID() == name })
 		if isOwn && !c.opts.force {
 			return errConflict.errorf("API key %s is the one you are using; add ?force to change it anyway", name)
 		}

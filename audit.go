@@ -495,9 +495,13 @@ func (s *server) listEvents(c *request) error {
 			}
 			scanned++
 			scannedBytes += len(e.json)
-			if filter(e) && !p.add(string(e.id.appendTo(nil)), e.json) {
+			if !filter(e) {
+				continue
+			}
+			if !p.add(string(e.id.appendTo(nil)), e.json) {
 				break
 			}
+			c.markRead(e.field("namespace"))
 		}
 		return false, nil
 	})

@@ -276,6 +276,7 @@ func (a *authenticator) loadKeys() {
 	}
 	a.setKeys(keys)
 	if caughtUp {
+		a.node.usage.prune(keys)
 		a.keysSynced.Store(true)
 	}
 }
@@ -339,9 +340,9 @@ type caller struct {
 	// polls reauthorize. It is nil for unauthenticated requests.
 	ctx context.Context
 
-	isJWT       bool
-	user        *apiKey  // for an SSO session, the user's API key with that session's digest
-	matchedKeys []string // for a JWT or login, the API keys whose permissions it inherits
+	isJWT bool
+	user  *apiKey    // for an SSO session, the user's API key with that session's digest
+	keys  []*ringKey // its own API key, if any, and those whose permissions a JWT or login inherits
 }
 
 // can reports whether the caller has the role in ns, which need not exist. A single grant must

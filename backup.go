@@ -98,6 +98,15 @@ func (s *server) getBackup(c *request) error {
 		return err
 	}
 	defer f.Close()
+	err = s.store.view(func(v *view) error {
+		for n := range v.allNamespaces("", "") { // a deleted one still has its history
+			c.markRead(n.Path)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	line := h.line()
 	c.setRevision(h.revision)
 	header := c.w.Header()

@@ -421,6 +421,19 @@ var commands = []subcommand{
 		new:      func(c *cli) action { return &keyCmd{cli: c} },
 	},
 	{
+		name:    "readers",
+		group:   groupAdmin,
+		summary: "List who has fetched a namespace, or what one principal has fetched",
+		usage:   []string{"NAMESPACE [flags]", "-by NAME [flags]"},
+		examples: []example{
+			{"readers web", "show each principal's first and last read of web"},
+			{"readers -by ana", "list the namespaces that ana has read"},
+		},
+		args:     arity{0, 1},
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &readersCmd{cli: c} },
+	},
+	{
 		name:    "status",
 		group:   groupAdmin,
 		summary: "Show the health of each node. Exits with 1 if any is unhealthy",

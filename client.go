@@ -582,18 +582,21 @@ func (c *apiClient) redactHistory(ctx context.Context, ns, key string, dryRun bo
 
 // listPrograms returns the programs that run with a namespace, once the node has applied
 // minRevision. unread lists the nodes that could not be queried.
-func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uint64) (all []runningProgram, unread []string, err error) {
+func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uint64) ([]runningProgram, []string, error) {
 	req := newGetRequest(namespacePath(ns)+"/programs", "limit", "10000")
 	req.header.Set("Confman-Min-Revision", strconv.FormatUint(minRevision, 10))
-	for p, err := range listPages[runningProgram](ctx, c, req, allowStale) {
-		if err != nil {
-			return nil, nil, err
-		}
-		all = append(all, p.Items...)
-		unread = append(unread, p.UnreadNodes...)
+	programs, gaps, err := listMerged[runningProgram](ctx, c, req, allowStale)
+	return programs, gaps.UnreadNodes, err
+}
+
+// listReaders lists who has read a namespace, or any if ns is empty. by selects principals.
+func (c *apiClient) listReaders(ctx context.Context, ns, by string) ([]readRecord, responseExtras, error) {
+	req := newGetRequest("/api/v1/readers", "limit", "10000")
+	if ns != "" {
+		req = newGetRequest(namespacePath(ns)+"/readers", "limit", "10000")
 	}
-	slices.Sort(unread)
-	return all, slices.Compact(unread), nil
+	req.setParam("by", by)
+	return listMerged[readRecord](ctx, c, req, allowStale)
 }
 
 // An auditQuery selects events of the audit log. Empty fields match everything.
@@ -652,7 +655,14 @@ func (c *apiClient) openBackup(ctx context.Context, stale bool) (io.ReadCloser, 
 }
 
 func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyInfo, error) {
-	return collect(listItems[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable))
+	keys, _, err := c.listAPIKeyUse(ctx)
+	return keys, err
+}
+
+// listAPIKeyUse is listAPIKeys that also names the nodes that LastUsed does not cover.
+func (c *apiClient) listAPIKeyUse(ctx context.Context) ([]keyInfo, []string, error) {
+	keys, gaps, err := listMerged[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable)
+	return keys, gaps.UnreadNodes, err
 }
 
 // getAPIKeyFields returns the editable fields of an API key and their ETag, or nil if the cluster
@@ -856,6 +866,22 @@ func listItems[T any](ctx context.Context, c *apiClient, req apiRequest, level c
 			}
 		}
 	}
+}
+
+// listMerged returns a whole list that the server merges from all nodes, and what it reports to be
+// missing from it.
+func listMerged[T any](ctx context.Context, c *apiClient, req apiRequest, level consistency) (all []T, gaps responseExtras, err error) {
+	for p, err := range listPages[T](ctx, c, req, level) {
+		if err != nil {
+			return nil, responseExtras{}, err
+		}
+		all = append(all, p.Items...)
+		gaps.UnreadNodes = append(gaps.UnreadNodes, p.UnreadNodes...)
+		gaps.DroppedBefore = max(gaps.DroppedBefore, p.DroppedBefore)
+	}
+	slices.Sort(gaps.UnreadNodes)
+	gaps.UnreadNodes = slices.Compact(gaps.UnreadNodes)
+	return all, gaps, nil
 }
 
 // collect returns the items of a sequence, or its first error.

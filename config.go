@@ -73,6 +73,8 @@ type config struct {
 		// Zero means no limit.
 		KeepDays   int `json:"KeepDays"`
 		KeepEvents int `json:"KeepEvents"`
+
+		LogReads bool `json:"LogReads"` // log every response that carries values
 	} `json:"Audit"`
 	Tls struct {
 		// PEM files with the API's certificate chain and private key. Without them, the API uses

@@ -242,7 +242,15 @@ func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if res.unchanged && !last {
+	if res.entry != nil {
+		c.markRead(c.ns)
+	}
+	for _, n := range res.namespaces {
+		if !q.keysOnly {
+			c.markRead(n.Path)
+		}
+	}
+	if c.unchanged = res.unchanged; res.unchanged && !last {
 		return false, nil
 	}
 

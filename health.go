@@ -235,7 +235,7 @@ func (m *requestMetrics) get(rt *route, status int) *requestSeries {
 	return s
 }
 
-// observe counts a request and logs it.
+// observe counts, records and logs a request.
 func (c *request) observe(err error) {
 	took := time.Since(c.start)
 	status := c.w.status
@@ -255,14 +255,31 @@ func (c *request) observe(err error) {
 		unknownOutcomes.Inc()
 	}
 
+	c.recordUse(status)
+
 	level := c.logLevel(err, took)
+	if c.logsRead(status) {
+		level = max(level, slog.LevelInfo)
+	}
+	c.logRequest(level, status, err)
+}
+
+// logRequest writes the request's log line, which never includes a value.
+func (c *request) logRequest(level slog.Level, status int, err error) {
 	if !c.s.log.Enabled(context.Background(), level) {
 		return
 	}
+	rt := cmp.Or(c.route, unmatchedRoute)
 	attrs := []slog.Attr{
 		slog.String("method", truncate(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
-		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.caller.principal),
+		slog.Duration("duration", time.Since(c.start)), slog.String("correlationId", c.id), slog.String("principal", c.caller.principal),
 		slog.Uint64("revision", c.rev), slog.String("source", c.clientAddr()),
+	}
+	if c.logsRead(status) {
+		attrs = append(attrs, slog.String("namespace", strings.Join(c.read, ",")), slog.String("key", c.key))
+		if c.ref.isPast() {
+			attrs = append(attrs, slog.String("at", c.ref.when))
+		}
 	}
 	if err != nil {
 		attrs = append(attrs, slog.String("error", err.Error()))

@@ -59,6 +59,7 @@ type route struct {
 	selector        string // the query parameter that selects this route; empty for the default
 	role            role
 	scope           scope
+	exposes         exposure
 	params          string // other query parameters, space-separated; see also commonParams
 	example         string // a valid JSON body, shown in error messages
 	handler         handler
@@ -74,72 +75,74 @@ func (s *server) routes() []route {
 		entries = "/api/v1/config/{ns}"
 		patch   = `{"pool/max":20,"pool/min":null}`
 	)
-	// Columns: method, pattern, selector, role, scope, params, example, handler.
+	// Columns: method, pattern, selector, role, scope, exposes, params, example, handler.
 	return []route{
-		{"GET", entry, "", reader, oneNamespace, "raw version wait", "", s.withLongPoll(entryTopic, s.getEntry)},
-		{"PUT", entry, "", admin, oneNamespace, "raw type seal", `{"value":"hello"}`, s.putEntry},
-		{"DELETE", entry, "", admin, oneNamespace, "", "", s.deleteEntry},
+		{"GET", entry, "", reader, oneNamespace, pathValues, "raw version wait", "", s.withLongPoll(entryTopic, s.getEntry)},
+		{"PUT", entry, "", admin, oneNamespace, dryRunValues, "raw type seal", `{"value":"hello"}`, s.putEntry},
+		{"DELETE", entry, "", admin, oneNamespace, dryRunValues, "", "", s.deleteEntry},
 
-		{"GET", entries, "", reader, oneNamespace, "prefix variable limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
-		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getEnvFile)},
-		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
-		{"GET", entries, "format", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.exportFile)},
-		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
-		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
-		{"PUT", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importDocument},
-		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.importFlatFile},
-		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
+		{"GET", entries, "", reader, oneNamespace, pathValues, "prefix variable limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
+		{"GET", entries, "raw", reader, oneNamespace, pathValues, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getEnvFile)},
+		{"GET", entries, "map", reader, oneNamespace, pathValues, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
+		{"GET", entries, "format", reader, oneNamespace, pathValues, "wait", "", s.withLongPoll(namespaceTopic, s.exportFile)},
+		{"GET", entries, "diff", reader, oneNamespace, pathValues, "prefix limit cursor", "", s.diff},
+		{"PUT", entries, "from", admin, oneNamespace, dryRunValues, "key start", "", s.copyFrom},
+		{"PUT", entries, "format", admin, oneNamespace, dryRunValues, "raw document key seal", "", s.importDocument},
+		{"PUT", entries, "raw", admin, oneNamespace, dryRunValues, "", "", s.importFlatFile},
+		{"PUT", entries, "undo", admin, oneNamespace, dryRunValues, "", "", s.undo},
 		// ?key only has an effect with ?from. The other rows accept it for compatibility.
-		{"PATCH", entries, "from", admin, oneNamespace, "key replace-empty", patch, s.copyFrom},
-		{"PATCH", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importDocument},
-		{"PATCH", entries, "raw", admin, oneNamespace, "type key seal", "", s.importFlatFile},
-		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
-		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
-		{"POST", batchPath, "", admin, oneNamespace, "dry-run revert", `{"changes":{"pool/max":{"value":"20","type":"number"},"pool/min":{"delete":true}}}`, s.writeBatch},
+		{"PATCH", entries, "from", admin, oneNamespace, dryRunValues, "key replace-empty", patch, s.copyFrom},
+		{"PATCH", entries, "format", admin, oneNamespace, dryRunValues, "raw document key seal", "", s.importDocument},
+		{"PATCH", entries, "raw", admin, oneNamespace, dryRunValues, "type key seal", "", s.importFlatFile},
+		{"PATCH", entries, "rename", admin, oneNamespace, dryRunValues, "to", "", s.renameKey},
+		{"PATCH", entries, "", admin, oneNamespace, dryRunValues, "key seal", patch, s.patchEntries},
+		{"POST", batchPath, "", admin, oneNamespace, dryRunValues, "dry-run revert", `{"changes":{"pool/max":{"value":"20","type":"number"},"pool/min":{"delete":true}}}`, s.writeBatch},
 
-		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.searchEntries},
-		{"GET", "/api/v1/namespaces", "rules-for", reader, ownNamespaces, "limit cursor", "", s.listRuleNamespaces},
-		{"GET", "/api/v1/namespaces", "", reader, ownNamespaces, "prefix limit cursor", "", s.listNamespaces},
-		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getNamespace)},
-		{"PUT", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", `{"description":"the web shop","owner":"ana@ops"}`, s.putNamespace},
-		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", "", s.deleteNamespace},
-		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
-		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, "limit cursor", "", s.listPrograms},
-		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
-		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
-		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, "key dry-run", "", s.redactKey},
-		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
-		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.cancelRevert},
-		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},
-		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.listLoginProviders},
-		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
-		{"DELETE", "/api/v1/login", "", reader, ownSession, "", "", s.auth.signOut},
-		{"GET", "/login", "", public, noNamespace, "challenge issuer", "", s.auth.beginLogin},
-		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.auth.loginCallback},
-		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.auth.listAPIKeys},
-		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.auth.putKey},
-		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, "force", "", s.auth.deleteKey},
-		{"GET", "/api/v1/verify", "", admin, wholeStore, "from to", "", s.verifyAuditLog},
-		{"GET", "/api/v1/cluster", "", reader, noNamespace, "", "", s.getCluster},
-		{"PUT", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", `{"address":"10.0.1.13","apiPort":5000,"raftPort":5001}`, s.putNode},
-		{"DELETE", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", "", s.deleteNode},
-		{"POST", "/api/v1/cluster/leader", "", admin, wholeStore, "", `{"node":"node2"}`, s.moveLeader},
-		{"GET", "/api/v1/backup", "", reader, wholeStore, "", "", s.getBackup},
-		{"GET", "/{$}", "", public, noNamespace, "", "", serveUI},
-		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveUI},
-		{"GET", "/metrics", "", reader, noNamespace, "", "", s.serveMetrics},
-		{"GET", "/health", "", public, noNamespace, "", "", serveHealth},
-		{"GET", "/health/ready", "", public, noNamespace, "", "", s.serveReady},
-		{"GET", "/openapi.json", "", public, noNamespace, "", "", serveOpenAPI},
-		{"GET", "/swagger", "", public, noNamespace, "", "", serveSwagger},
-		{"GET", "/swagger/{file}", "", public, noNamespace, "", "", serveSwaggerFile},
+		{"GET", "/api/v1/search", "", reader, ownNamespaces, listedValues, "find limit cursor", "", s.searchEntries},
+		{"GET", "/api/v1/namespaces", "rules-for", reader, ownNamespaces, noValues, "limit cursor", "", s.listRuleNamespaces},
+		{"GET", "/api/v1/namespaces", "", reader, ownNamespaces, noValues, "prefix limit cursor", "", s.listNamespaces},
+		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, noValues, "wait", "", s.withLongPoll(namespaceTopic, s.getNamespace)},
+		{"PUT", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, noValues, "", `{"description":"the web shop","owner":"ana@ops"}`, s.putNamespace},
+		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, noValues, "", "", s.deleteNamespace},
+		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, noValues, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
+		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, noValues, "limit cursor", "", s.listPrograms},
+		{"GET", "/api/v1/namespaces/{ns}/readers", "", admin, oneNamespace, noValues, "by apiKey limit cursor", "", s.listReaders},
+		{"GET", "/api/v1/readers", "", admin, ownNamespaces, noValues, "by apiKey limit cursor", "", s.listReaders},
+		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit", "", reader, ownNamespaces, listedValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, noValues, "key dry-run", "", s.redactKey},
+		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, noValues, "limit cursor", "", s.listReverts},
+		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, noValues, "", "", s.cancelRevert},
+		{"GET", "/api/v1/whoami", "", reader, noNamespace, noValues, "", "", whoami},
+		{"GET", "/api/v1/login", "", public, noNamespace, noValues, "", "", s.auth.listLoginProviders},
+		{"POST", "/api/v1/login", "", public, noNamespace, noValues, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
+		{"DELETE", "/api/v1/login", "", reader, ownSession, noValues, "", "", s.auth.signOut},
+		{"GET", "/login", "", public, noNamespace, noValues, "challenge issuer", "", s.auth.beginLogin},
+		{"GET", callbackPath, "", public, noNamespace, noValues, "code state error error_description", "", s.auth.loginCallback},
+		{"GET", "/api/v1/keys", "", admin, wholeStore, noValues, "limit cursor", "", s.auth.listAPIKeys},
+		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, noValues, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.auth.putKey},
+		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, noValues, "force", "", s.auth.deleteKey},
+		{"GET", "/api/v1/verify", "", admin, wholeStore, noValues, "from to", "", s.verifyAuditLog},
+		{"GET", "/api/v1/cluster", "", reader, noNamespace, noValues, "", "", s.getCluster},
+		{"PUT", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, noValues, "force", `{"address":"10.0.1.13","apiPort":5000,"raftPort":5001}`, s.putNode},
+		{"DELETE", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, noValues, "force", "", s.deleteNode},
+		{"POST", "/api/v1/cluster/leader", "", admin, wholeStore, noValues, "", `{"node":"node2"}`, s.moveLeader},
+		{"GET", "/api/v1/backup", "", reader, wholeStore, listedValues, "", "", s.getBackup},
+		{"GET", "/{$}", "", public, noNamespace, noValues, "", "", serveUI},
+		{"GET", "/console/{file}", "", public, noNamespace, noValues, "", "", serveUI},
+		{"GET", "/metrics", "", reader, noNamespace, noValues, "", "", s.serveMetrics},
+		{"GET", "/health", "", public, noNamespace, noValues, "", "", serveHealth},
+		{"GET", "/health/ready", "", public, noNamespace, noValues, "", "", s.serveReady},
+		{"GET", "/openapi.json", "", public, noNamespace, noValues, "", "", serveOpenAPI},
+		{"GET", "/swagger", "", public, noNamespace, noValues, "", "", serveSwagger},
+		{"GET", "/swagger/{file}", "", public, noNamespace, noValues, "", "", serveSwaggerFile},
 
 		// Consul's API ignores unknown parameters, so these rows list none.
-		{"GET", consulKVPath, "", reader, namespaceOrPrefix, "", "", consulGet},
-		{"PUT", consulKVPath, "", admin, oneNamespace, "", "", consulPut},
-		{"DELETE", consulKVPath, "", admin, oneNamespace, "", "", consulDelete},
-		{"GET", consulLeaderPath, "", public, noNamespace, "", "", consulLeader},
-		{"GET", consulSelfPath, "", reader, noNamespace, "", "", consulSelf},
+		{"GET", consulKVPath, "", reader, namespaceOrPrefix, listedValues, "", "", consulGet},
+		{"PUT", consulKVPath, "", admin, oneNamespace, noValues, "", "", consulPut},
+		{"DELETE", consulKVPath, "", admin, oneNamespace, noValues, "", "", consulDelete},
+		{"GET", consulLeaderPath, "", public, noNamespace, noValues, "", "", consulLeader},
+		{"GET", consulSelfPath, "", reader, noNamespace, noValues, "", "", consulSelf},
 	}
 }
 
@@ -279,6 +282,7 @@ func (e endpoint) serve(c *request) error {
 		return err
 	}
 	defer release()
+	c.markRouteRead()
 	return c.route.handler(c)
 }
 
@@ -382,9 +386,11 @@ type request struct {
 	rawBody  []byte
 
 	// Response state.
-	beforeSend func() // if set; see admitBody
-	rev        uint64 // the value of Confman-Revision
-	untimed    bool   // the request waits by design, so latency metrics skip it
+	read       []string // the namespaces whose values it carries, sorted; see markRead
+	unchanged  bool     // it ends a long poll, and repeats what the client already has
+	beforeSend func()   // if set; see admitBody
+	rev        uint64   // the value of Confman-Revision
+	untimed    bool     // the request waits by design, so latency metrics skip it
 }
 
 // newRequest starts a request and sets the headers that every response carries.

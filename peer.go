@@ -100,6 +100,24 @@ func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[
 	}
 }
 
+// queryPeers sends an RPC to every other member, and returns the responses. unread lists the nodes
+// for which it failed.
+func queryPeers[T any](ctx context.Context, n *raftNode, path string) (responses []T, unread []string) {
+	query := func(id string) (response T, err error) {
+		err = n.network.send(ctx, peerRequest{id: id, path: path, timeout: rpcTimeout}, &response)
+		return response, err
+	}
+	for r := range fanOut(memberIDs(withoutMember(n.members.all(), n.id)), query) {
+		if r.err == nil {
+			responses = append(responses, r.value)
+		} else {
+			unread = append(unread, r.target)
+		}
+	}
+	slices.Sort(unread)
+	return responses, unread
+}
+
 // A nodeStatus is a node's report about itself, and the response to the /node RPC.
 type nodeStatus struct {
 	nodeRow
@@ -252,6 +270,7 @@ type peerConnKey struct{}
 //	/keycount   the number of keys in the store
 //	/room       why a snapshot of the given size would not fit on the disk, or ""
 //	/programs   the programs that use a namespace and are connected to this node
+//	/usage      the reads and uses of API keys that this node has served; see usageQuery
 func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs := http.NewServeMux()
 	rpcs.HandleFunc("GET /node", n.rpcHandler(n.handleNode))
@@ -260,6 +279,7 @@ func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	rpcs.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
 	rpcs.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
+	rpcs.HandleFunc("GET /usage", n.rpcHandler(n.usage.handleRPC))
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		// After a secret rotation, retire old connections between requests, so that they are not
 		// cut in the middle of a forwarded write later.

@@ -146,23 +146,9 @@ func (s *server) listPrograms(c *request) error {
 // collectPrograms merges the reports for a namespace from all nodes. If a program has failed over
 // to another node, its latest report wins. unread lists the nodes that could not be queried.
 func (p *peerClient) collectPrograms(ctx context.Context, ns string) (programs []programEntry, unread []string) {
-	query := func(id string) (entries []programEntry, err error) {
-		rpc := peerRequest{id: id, path: "/programs?namespace=" + url.QueryEscape(ns), timeout: rpcTimeout}
-		err = p.node.network.send(ctx, rpc, &entries)
-		return entries, err
-	}
-	entries := p.node.programs.list(ns)
-	for r := range fanOut(memberIDs(withoutMember(p.node.members.all(), p.node.id)), query) {
-		if r.err == nil {
-			entries = append(entries, r.value...)
-		} else {
-			unread = append(unread, r.target)
-		}
-	}
-	slices.Sort(unread)
-
+	lists, unread := queryPeers[[]programEntry](ctx, p.node, "/programs?namespace="+url.QueryEscape(ns))
 	latest := map[programKey]programEntry{}
-	for _, e := range entries {
+	for _, e := range slices.Concat(append(lists, p.node.programs.list(ns))...) {
 		key := programKey{ns, e.Actor, e.ID}
 		if other, ok := latest[key]; !ok || e.AgeMs < other.AgeMs {
 			latest[key] = e

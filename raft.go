@@ -56,6 +56,7 @@ type raftNode struct {
 	clock      leaderClock      // timestamps proposals while this node is the leader
 	identity   dirIdentity      // identifies the data directory
 	programs   programRegistry  // status reports from "confman run"
+	usage      *usageLog        // reads and uses of API keys that this node has served
 	peers      *peerClient      // sends RPCs to other nodes
 	members    *membership      // reads and changes the Raft configuration
 	readIndex  *readIndex       // serves linearizable reads and bounds staleness
@@ -74,6 +75,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 		proposals: make(chan *proposal, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
+	n.usage = newUsageLog()
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}
 	n.readIndex = &readIndex{node: n}
@@ -114,6 +116,8 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 	go n.network.acceptLoop()
 	go d.watchStalls()
 	go d.watchSpace()
+	n.usage.load(d.dir, logger)
+	n.startTask(func() error { return n.usage.saveEvery(n.ctx, time.Minute, d.dir, logger) })
 	n.startTask(func() error { return n.servePeers(api) })
 
 	if hasData {

@@ -268,6 +268,7 @@ func (c *request) refParam(param string) (reference, error) {
 	if !c.caller.can(reader, ref.ns) {
 		return ref, errForbidden.errorf("this API key cannot read namespace %s", ref.ns)
 	}
+	c.markRead(ref.ns)
 	return ref, nil
 }
 
@@ -531,7 +532,10 @@ func (s *server) searchEntries(c *request) error {
 			if n.Path == fromNamespace {
 				from = fromKey
 			}
-			v.searchNamespace(n.Path, from, &query, p)
+			matches := p.count
+			if v.searchNamespace(n.Path, from, &query, p); p.count > matches {
+				c.markRead(n.Path)
+			}
 			if p.next != "" {
 				break
 			}

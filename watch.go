@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
 	"strconv"
@@ -94,6 +95,7 @@ func (s *server) longPoll(c *request, topic string, timeout time.Duration, try f
 		if done, err := try(last); done || last || err != nil {
 			return err
 		}
+		c.recordUse(http.StatusNotModified) // the client may disconnect before it gets a response
 		select {
 		case <-changed:
 		case <-c.caller.ctx.Done(): // the caller's permissions changed
@@ -221,7 +223,9 @@ func (s *server) streamEvents(c *request) error {
 		return c.sendNoContent(http.StatusOK)
 	}
 	stream := &eventStream{c, fresh.level, filter, last}
-	return stream.run(changed)
+	err = stream.run(changed)
+	c.read = nil // the stream has recorded and logged its reads as they happened
+	return err
 }
 
 // streamStart returns the position after which a stream starts, from Last-Event-ID or ?since. resume
@@ -289,6 +293,9 @@ func (es *eventStream) run(changed subscription) error {
 			return err
 		}
 		if len(chunk) > 0 {
+			if c.setRevision(es.last.Rev); c.logsRead(http.StatusOK) {
+				c.logRequest(slog.LevelInfo, http.StatusOK, nil)
+			}
 			if err := es.send(chunk); err != nil {
 				return err
 			}
@@ -314,8 +321,13 @@ func (es *eventStream) run(changed subscription) error {
 	}
 }
 
-// send writes and flushes a chunk of the stream.
+// send writes and flushes a chunk of the stream. Every chunk, even a keep-alive, counts as a read of
+// the stream's namespace. A stream of all namespaces reads only those whose events it sends.
 func (es *eventStream) send(chunk []byte) error {
+	es.c.recordUse(http.StatusOK)
+	if es.c.ns == "" {
+		es.c.read = nil
+	}
 	rc := http.NewResponseController(es.c.w)
 	rc.SetWriteDeadline(time.Now().Add(responseTimeout))
 	// A client must not be able to keep a stream open after revocation by not reading from it. If
@@ -359,6 +371,7 @@ func (es *eventStream) next(v *view) (chunk []byte, more bool, err error) {
 		es.last = e.id
 		if es.filter(e) {
 			chunk = fmt.Appendf(chunk, "id: %v\nevent: %s\ndata: %s\n\n", e.id, e.field("action"), e.json)
+			es.c.markRead(e.field("namespace"))
 		}
 	}
 	return chunk, false, nil

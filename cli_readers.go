@@ -1,0 +1,75 @@
+// The readers command, which lists who has fetched a namespace.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// readersCmd is "confman readers".
+type readersCmd struct {
+	*cli
+	by   string
+	json bool
+}
+
+func (c *readersCmd) register(f *flag.FlagSet) {
+	f.StringVar(&c.by, "by", "", "list the reads of principals whose `name` contains this, in any case")
+	f.BoolVar(&c.json, "json", false, "print each reader as a line of JSON")
+}
+
+func (c *readersCmd) check(args []string) error {
+	if len(args) == 0 && c.by == "" {
+		return errors.New("specify a namespace, or a principal with -by")
+	}
+	if len(args) > 0 && strings.Contains(args[0], "@") {
+		return errors.New("readers are recorded for the whole life of a namespace; omit @TIME")
+	}
+	return nil
+}
+
+// run lists the readers, most recent first.
+func (c *readersCmd) run(ctx context.Context, args []string) error {
+	ns := strings.Join(args, "")
+	reads, extras, err := c.listReaders(ctx, ns, c.by)
+	if err != nil {
+		return err
+	}
+	warnUnreadUsage(extras.UnreadNodes)
+	if extras.DroppedBefore != "" {
+		warnf("some records have been dropped; reads before %s may be missing", sanitize(extras.DroppedBefore))
+	}
+	if len(reads) == 0 {
+		warnf("no reads are recorded")
+		return nil
+	}
+	slices.SortStableFunc(reads, func(a, b readRecord) int { return b.LastRead.Compare(a.LastRead) })
+	if c.json {
+		return printJSONLines(reads...)
+	}
+
+	heading := "PRINCIPAL\tFIRST READ\tLAST READ\tFROM"
+	if ns == "" {
+		heading = "NAMESPACE\t" + heading
+	}
+	w := newTable(heading)
+	for _, r := range reads {
+		if ns == "" {
+			fmt.Fprintf(w, "%s\t", sanitize(r.Namespace))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", sanitize(r.Principal), formatUTCSeconds(r.FirstRead), formatUTCSeconds(r.LastRead), sanitize(r.Source))
+	}
+	return w.Flush()
+}
+
+// warnUnreadUsage names the nodes whose reads and uses of API keys are missing from a list.
+func warnUnreadUsage(nodes []string) {
+	if len(nodes) > 0 {
+		warnf("requests served by %s are missing; each did not respond, or needs an upgrade", sanitize(strings.Join(nodes, ", ")))
+	}
+}

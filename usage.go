@@ -1,0 +1,352 @@
+// This file records who has read each namespace, and when each API key was last used.
+//
+// Reads are local, so they are not in the Raft log. Each node keeps a summary of the requests that
+// it served, and saves it in its data directory. A query merges the summaries of all nodes.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// An exposure tells which stored values the responses of a route can carry, encrypted or not. Such a
+// response counts as a read of the namespaces that were passed to request.markRead. Every route
+// decides, and TestRouteExposure checks the decision against its responses.
+type exposure int
+
+const (
+	noValues     exposure = iota + 1 // at most names, or values that the caller has just sent
+	pathValues                       // of the namespace in the path, and of the base of a diff
+	dryRunValues                     // of the namespace in the path in a dry run, and of the source of a copy
+	listedValues                     // of the namespaces that the handler marks
+)
+
+// markRouteRead marks the namespace in the path, if the response will carry its values.
+func (c *request) markRouteRead() {
+	if c.route.exposes == pathValues || c.route.exposes == dryRunValues && c.opts.dryRun {
+		c.markRead(c.ns)
+	}
+}
+
+// markRead notes that the response, if it succeeds, carries values of ns. An empty ns is ignored.
+func (c *request) markRead(ns string) {
+	if i, found := slices.BinarySearch(c.read, ns); !found && ns != "" {
+		c.read = slices.Insert(c.read, i, ns)
+	}
+}
+
+// recordUse records a request that was not rejected, given the status of its response.
+func (c *request) recordUse(status int) {
+	switch {
+	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusTooManyRequests:
+	case (status/100 == 2 || status == http.StatusNotModified) && c.r.Method != http.MethodHead:
+		c.s.node.usage.record(c.caller, c.read, c.clientAddr(), time.Now())
+	default:
+		c.s.node.usage.record(c.caller, nil, "", time.Now())
+	}
+}
+
+// logsRead reports whether Audit.LogReads asks for a log line about a response with this status.
+func (c *request) logsRead(status int) bool {
+	return c.s.cfg.Audit.LogReads && len(c.read) > 0 && status/100 == 2 && !c.unchanged && c.r.Method != http.MethodHead
+}
+
+// usageID identifies an API key on all nodes, and across rotations. Names in the configuration file
+// need not be unique.
+func (k *apiKey) usageID() string {
+	if k.fromConfig {
+		return k.Digest[:16]
+	}
+	return k.Name
+}
+
+const (
+	// usageFile holds a usageSummary as JSON.
+	usageFile = "usage"
+
+	// maxReadsPerKey limits the records of one API key, whose tokens can have any number of principals.
+	maxReadsPerKey = 10_000
+	// maxRevokedKeys limits how many API keys keep their records after they have been removed.
+	maxRevokedKeys = 1000
+)
+
+// A usageLog is this node's record of reads and of API key use.
+type usageLog struct {
+	mu            sync.Mutex                         // guards the fields below
+	reads         map[string]map[readKey]*readRecord // by the name of the API key
+	lastUsed      map[string]time.Time               // by apiKey.usageID
+	droppedBefore time.Time                          // records that were last updated before this may be missing
+	dirty         bool                               // changed since the last save
+}
+
+type readKey struct{ principal, ns string }
+
+// A usageSummary is the contents of a usageLog, or the part that a usageQuery selects. Its JSON is
+// stored, and is part of the peer protocol.
+type usageSummary struct {
+	Reads         []readRecord         `json:"reads"`
+	LastUsed      map[string]time.Time `json:"lastUsed"`
+	DroppedBefore time.Time            `json:"droppedBefore,omitzero"`
+}
+
+// A usageQuery selects part of a usageLog. Its filters are ignored if they are empty.
+type usageQuery struct {
+	reads, keys           bool   // whether to include Reads and LastUsed
+	namespace, by, apiKey string // filters for Reads; by is part of the principal
+}
+
+// newUsageLog returns an empty log.
+func newUsageLog() *usageLog {
+	return &usageLog{reads: map[string]map[readKey]*readRecord{}, lastUsed: map[string]time.Time{}}
+}
+
+// record records that a caller used their API keys, and read the given namespaces from an address.
+// A token's read is attributed to each API key that allowed it.
+func (u *usageLog) record(who caller, namespaces []string, address string, now time.Time) {
+	if len(who.keys) == 0 {
+		return
+	}
+	now = now.UTC()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.dirty = true
+	for _, k := range who.keys {
+		u.lastUsed[k.usageID()] = now
+		for _, ns := range namespaces {
+			if k.User != nil || k.caller.can(reader, ns) {
+				u.add(readRecord{ns, who.principal, now, now, address, cmp.Or(k.Name, k.Principal)})
+			}
+		}
+	}
+}
+
+// add merges a read into the records of its API key. The caller must hold u.mu.
+func (u *usageLog) add(r readRecord) {
+	records, key := u.reads[r.APIKey], readKey{r.Principal, r.Namespace}
+	if old := records[key]; old != nil {
+		old.merge(r)
+		return
+	}
+	if records == nil {
+		records = map[readKey]*readRecord{}
+		u.reads[r.APIKey] = records
+	}
+	if len(records) >= maxReadsPerKey { // drop a tenth, so that sorting is rare
+		byAge := slices.SortedFunc(maps.Values(records), compareLastRead)
+		for _, old := range byAge[:len(byAge)/10] {
+			delete(records, readKey{old.Principal, old.Namespace})
+			u.droppedBefore = laterTime(u.droppedBefore, old.LastRead)
+		}
+	}
+	records[key] = new(r)
+}
+
+// merge combines two records of the same principal and namespace.
+func (r *readRecord) merge(other readRecord) {
+	first := r.FirstRead
+	if other.FirstRead.Before(first) {
+		first = other.FirstRead
+	}
+	if cmp.Or(compareLastRead(&other, r), cmp.Compare(r.APIKey, other.APIKey)) >= 0 {
+		*r = other
+	}
+	r.FirstRead = first
+}
+
+func compareLastRead(a, b *readRecord) int { return a.LastRead.Compare(b.LastRead) }
+
+func laterTime(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// prune forgets when API keys that no longer exist were last used, so that a new key with the same
+// name starts unused. Their reads stay, up to maxRevokedKeys.
+func (u *usageLog) prune(current []apiKey) {
+	ids, names := map[string]bool{}, map[string]bool{}
+	for _, k := range current {
+		ids[k.usageID()], names[cmp.Or(k.Name, k.Principal)] = true, true
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	used := len(u.lastUsed)
+	maps.DeleteFunc(u.lastUsed, func(id string, _ time.Time) bool { return !ids[id] })
+	u.dirty = u.dirty || len(u.lastUsed) < used
+
+	revoked := slices.DeleteFunc(slices.Collect(maps.Keys(u.reads)), func(name string) bool { return names[name] })
+	if len(revoked) <= maxRevokedKeys {
+		return
+	}
+	var latest []*readRecord // of each revoked key
+	for _, name := range revoked {
+		latest = append(latest, slices.MaxFunc(slices.Collect(maps.Values(u.reads[name])), compareLastRead))
+	}
+	slices.SortFunc(latest, compareLastRead)
+	for _, r := range latest[:len(latest)-maxRevokedKeys] {
+		delete(u.reads, r.APIKey)
+		u.droppedBefore = laterTime(u.droppedBefore, r.LastRead)
+	}
+}
+
+// summary returns a copy of the part that q selects.
+func (u *usageLog) summary(q usageQuery) usageSummary {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	sum := usageSummary{DroppedBefore: u.droppedBefore}
+	if q.keys {
+		sum.LastUsed = maps.Clone(u.lastUsed)
+	}
+	for name, records := range u.reads {
+		if !q.reads || q.apiKey != "" && name != q.apiKey {
+			continue
+		}
+		for key, r := range records {
+			if (q.namespace == "" || key.ns == q.namespace) && (q.by == "" || matchesAuthor(key.principal, q.by)) {
+				sum.Reads = append(sum.Reads, *r)
+			}
+		}
+	}
+	return sum
+}
+
+// load adds the summary that was saved in dir. The node works without one, so a file that cannot be
+// read only counts as dropped records.
+func (u *usageLog) load(dir string, log *slog.Logger) {
+	var sum usageSummary
+	data, err := os.ReadFile(filepath.Join(dir, usageFile))
+	if err == nil {
+		err = json.Unmarshal(data, &sum)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("cannot load the summary of reads; starting a new one", "error", err)
+		sum = usageSummary{DroppedBefore: time.Now().UTC()}
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.droppedBefore, u.dirty = sum.DroppedBefore, err != nil
+	maps.Copy(u.lastUsed, sum.LastUsed)
+	for _, r := range sum.Reads {
+		u.add(r)
+	}
+}
+
+// saveEvery saves the summary in dir at an interval, and once more when ctx is done. A failure
+// is only logged, and so it always returns nil.
+func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir string, log *slog.Logger) error {
+	for running, failed := true, false; running; {
+		running = sleepContext(ctx, interval)
+		u.mu.Lock()
+		changed := u.dirty
+		u.dirty = false
+		u.mu.Unlock()
+		if !changed && !failed {
+			continue
+		}
+		data, err := json.Marshal(u.summary(usageQuery{reads: true, keys: true}), replaceInvalidUTF8)
+		if err == nil {
+			err = writeFileSync(filepath.Join(dir, usageFile), data)
+		}
+		if failed = err != nil; failed {
+			log.Warn("cannot save the summary of reads", "error", err)
+		}
+	}
+	return nil
+}
+
+// handleRPC serves a peer's collectUsage.
+func (u *usageLog) handleRPC(_ context.Context, q url.Values) (any, error) {
+	return u.summary(usageQuery{q.Get("reads") != "", q.Get("keys") != "", q.Get("namespace"), q.Get("by"), q.Get("apiKey")}), nil
+}
+
+// collectUsage merges the summaries of all nodes, with one record for each principal and namespace.
+// unread lists the nodes that did not respond, or are too old to keep a summary.
+func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, unread []string) {
+	params := url.Values{"namespace": {q.namespace}, "by": {q.by}, "apiKey": {q.apiKey}}
+	if q.reads {
+		params.Set("reads", "1")
+	}
+	if q.keys {
+		params.Set("keys", "1")
+	}
+	c.untimed = true // an unreachable node delays the response
+	summaries, unread := queryPeers[usageSummary](c.r.Context(), s.node, "/usage?"+params.Encode())
+
+	all.LastUsed = map[string]time.Time{}
+	index := map[readKey]int{}
+	for _, sum := range append(summaries, s.node.usage.summary(q)) {
+		all.DroppedBefore = laterTime(all.DroppedBefore, sum.DroppedBefore)
+		for id, t := range sum.LastUsed {
+			all.LastUsed[id] = laterTime(all.LastUsed[id], t)
+		}
+		for _, r := range sum.Reads {
+			key := readKey{r.Principal, r.Namespace}
+			if i, ok := index[key]; ok {
+				all.Reads[i].merge(r)
+			} else {
+				index[key] = len(all.Reads)
+				all.Reads = append(all.Reads, r)
+			}
+		}
+	}
+	return all, unread
+}
+
+// listReaders lists who has read the namespace in the path, or any that the caller administers.
+func (s *server) listReaders(c *request) error {
+	page, err := c.parsePage('u', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	for _, name := range []string{"by", "apiKey"} {
+		if c.query.Has(name) && c.query.Get(name) == "" {
+			return errBadRequest.errorf("parameter %s is empty; give it a value or omit it", name)
+		}
+	}
+	fresh, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+
+	sum, unread := s.collectUsage(c, usageQuery{reads: true, namespace: c.ns, by: c.query.Get("by"), apiKey: c.query.Get("apiKey")})
+	page.extras.UnreadNodes = unread
+	if !sum.DroppedBefore.IsZero() {
+		page.extras.DroppedBefore = formatUTCSeconds(sum.DroppedBefore.Add(time.Second)) // rounded up
+	}
+	slices.SortFunc(sum.Reads, func(a, b readRecord) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Principal, b.Principal))
+	})
+	return s.sendPage(c, fresh, page, func(v *view) error {
+		if c.ns != "" {
+			if err := v.checkNamespaceExisted(c.ns); err != nil {
+				return err
+			}
+		}
+		for _, r := range sum.Reads {
+			cursor := r.Namespace + "\x00" + r.Principal
+			if cursor < page.from || !c.caller.can(admin, r.Namespace) {
+				continue
+			}
+			r.FirstRead, r.LastRead = r.FirstRead.Truncate(time.Second), r.LastRead.Truncate(time.Second)
+			if !page.add(cursor, marshalInTx(r, replaceInvalidUTF8)) {
+				break
+			}
+		}
+		return nil
+	})
+}

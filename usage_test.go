@@ -1,0 +1,295 @@
+// Tests of the record of reads and of API key use.
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+type readerDoc struct{ Namespace, Principal, FirstRead, LastRead, Source, APIKey string }
+
+// readers returns the records that GET /api/v1/readers lists for a query.
+func (n *node) readers(tb testing.TB, query string) []readerDoc {
+	tb.Helper()
+	var page struct {
+		Items       []readerDoc
+		UnreadNodes []string
+	}
+	eventually(tb, waitTimeout, func() error { // a node can miss the timeout on a busy machine
+		page.UnreadNodes = nil
+		resp := n.request(tb, "GET", "/api/v1/readers?"+query, "")
+		if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK || page.UnreadNodes != nil {
+			return fmt.Errorf("readers?%s: %v, %v", query, resp, err)
+		}
+		return nil
+	})
+	return page.Items
+}
+
+// lastUsed returns when each API key was last used, or "" if it never was.
+func (n *node) lastUsed(tb testing.TB) map[string]string {
+	tb.Helper()
+	used := map[string]string{}
+	for _, raw := range n.listAll(tb, "/api/v1/keys", nil) {
+		var k struct{ Name, LastUsed string }
+		if err := json.Unmarshal(raw, &k); err != nil {
+			tb.Fatal(err)
+		}
+		used[k.Name] = k.LastUsed
+	}
+	return used
+}
+
+// TestRouteExposure sends a request to every route, and to every write a dry run too. A response
+// must count as a read if it holds a stored value, and must not if its route is marked noValues.
+func TestRouteExposure(t *testing.T) {
+	t.Parallel()
+	const canary = "canary-0123456789" // in base64, a prefix of the encoding of any longer value
+	c := startCluster(t, 1, stableLeader)
+	n := c.nodes[0]
+	marks := map[string]exposure{}
+	for _, rt := range new(server).routes() {
+		if marks[operationName(&rt)] = rt.exposes; rt.exposes == 0 {
+			t.Errorf("%s does not say whether it exposes values", operationName(&rt))
+		}
+	}
+
+	type sample struct{ operation, method, target, body string }
+	samples := []sample{{"GET " + consulKVPath, "GET", "/v1/kv/NS/k", ""}, {"GET " + consulKVPath, "GET", "/v1/kv/?recurse", ""}}
+	for _, tc := range accessMatrix {
+		samples = append(samples, sample{tc.method + " " + tc.pattern, tc.method, strings.Replace(tc.target, "find=access", "find=canary", 1), tc.body})
+		if tc.method != "GET" && strings.HasPrefix(tc.target, "/api/v1/config/") {
+			separator := map[bool]string{false: "?", true: "&"}[strings.Contains(tc.target, "?")]
+			samples = append(samples, sample{tc.method + " " + tc.pattern, tc.method, strings.Replace(tc.target, "db/WHO", "k", 1) + separator + "dry-run", tc.body})
+		}
+	}
+	exposed := 0
+	for i, s := range samples {
+		name := fmt.Sprintf("exposure-%d-", i)
+		key := c.putAPIKey(name, `{"role":"admin"}`)
+		n.put(t, name, "k", canary)
+		resp := mustDo(t, s.method, n.url+strings.NewReplacer("NS", name, "WHO", "who").Replace(s.target), key, s.body)
+		hasValue := bytes.Contains(resp.body, []byte(canary)) || bytes.Contains(resp.body, []byte(base64.StdEncoding.EncodeToString([]byte(canary))))
+		recorded := slices.ContainsFunc(n.readers(t, "apiKey="+name), func(r readerDoc) bool { return r.Namespace == name })
+		if hasValue && !recorded || recorded && marks[s.operation] == noValues {
+			t.Errorf("%s %s: the response has a value: %t; it counts as a read: %t", s.method, s.target, hasValue, recorded)
+		}
+		if hasValue {
+			exposed++
+		}
+	}
+	if exposed < 15 {
+		t.Errorf("only %d responses had the value, want at least 15", exposed)
+	}
+}
+
+// TestReaders reads through each kind of route on different nodes, restarts them all, and expects
+// every node to list every reader.
+func TestReaders(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, func(doc map[string]any) { doc["Audit"] = map[string]any{"LogReads": true} })
+	const value = "a-value-to-keep-out-of-logs"
+	rev := c.nodes[0].put(t, "shop", "k", value).Revision
+	c.nodes[0].put(t, "other", "k", "v")
+	etag := fmt.Sprintf(`"%d"`, rev)
+
+	// Each API key is named after its request. want lists the namespaces that the request reads.
+	requests := []struct {
+		name, method, target string
+		headers              []string
+		want                 string
+	}{
+		{"key", "GET", "/api/v1/config/shop/k", nil, "shop"},
+		{"past", "GET", fmt.Sprintf("/api/v1/config/shop@%d?raw", rev), nil, "shop"},
+		{"diff", "GET", "/api/v1/config/other?diff=shop", nil, "other shop"},
+		{"export", "GET", "/api/v1/config/shop?format=yaml", nil, "shop"},
+		{"audit", "GET", "/api/v1/audit", nil, "other shop"},
+		{"search", "GET", "/api/v1/search?find=keep", nil, "shop"},
+		{"poll", "GET", "/api/v1/config/shop?wait=1ms", []string{"If-None-Match", etag}, "shop"},
+		{"dry", "DELETE", "/api/v1/config/shop/k?dry-run", nil, "shop"},
+		{"consul", "GET", "/v1/kv/shop/?recurse", nil, "shop"},
+		{"backup", "GET", "/api/v1/backup", nil, "other shop"},
+		{"copy", "PATCH", "/api/v1/config/copied?from=shop", nil, "shop"},
+		{"names", "GET", "/api/v1/namespaces/shop/keys", nil, ""},
+		{"missing", "GET", "/api/v1/config/shop/none", nil, ""},
+		{"write", "DELETE", "/api/v1/config/copied/k", nil, ""},
+	}
+	want := map[string]string{"stream": "shop", "waiting": "shop"}
+	for i, r := range requests {
+		key := c.putAPIKey(r.name, `{"role":"admin"}`)
+		if resp := mustDo(t, r.method, c.nodes[i%3].url+r.target, key, "", r.headers...); resp.status >= 400 && r.name != "missing" {
+			t.Fatalf("%s: %v", r.name, resp)
+		}
+		if r.want != "" {
+			want[r.name] = r.want
+		}
+	}
+
+	// A stream and a long poll count while they are still open.
+	ctx, cancel := context.WithCancel(t.Context())
+	for name, target := range map[string]string{"stream": "/api/v1/audit/shop", "waiting": "/api/v1/config/shop?wait=5m"} {
+		req, _ := http.NewRequestWithContext(ctx, "GET", c.nodes[1].url+target, nil)
+		req.Header = http.Header{"X-Api-Key": {c.putAPIKey(name, `{"role":"reader"}`)}, "Accept": {"text/event-stream"}, "If-None-Match": {etag}}
+		go http.DefaultClient.Do(req) // cancel closes the response
+	}
+	rejected := c.putAPIKey("rejected", `{"role":"admin","namespaces":["other"]}`)
+	for _, target := range []string{"/api/v1/config/shop/k", "/api/v1/config/other?diff=shop", "/api/v1/namespaces/shop/readers"} {
+		if resp := mustDo(t, "GET", c.nodes[2].url+target, rejected, ""); resp.status != http.StatusForbidden {
+			t.Fatalf("%s: got %v, want 403", target, resp)
+		}
+	}
+	check := func(n *node) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			got := map[string]string{}
+			for _, r := range n.readers(t, "") {
+				if r.Source != "127.0.0.1" || r.APIKey != r.Principal || r.FirstRead > r.LastRead {
+					t.Errorf("%s: got %+v", n.id, r)
+				}
+				got[r.Principal] = strings.TrimSpace(got[r.Principal] + " " + r.Namespace)
+			}
+			if d := cmp.Diff(want, got); d != "" {
+				return fmt.Errorf("readers on %s (-want +got):\n%s", n.id, d)
+			}
+			for name, used := range n.lastUsed(t) {
+				if unused := name == "rejected" || name == "Service"; (used == "") != unused {
+					return fmt.Errorf("%s: API key %s was last used at %q", n.id, name, used)
+				}
+			}
+			return nil
+		})
+	}
+	check(c.nodes[0])
+	cancel()
+	c.stop()
+	c.start()
+	for _, n := range c.nodes {
+		check(n)
+	}
+
+	var log string
+	for _, n := range c.nodes {
+		log += n.logOutput()
+	}
+	logged := found(log, `msg=request .* principal=(\w+) revision=\d+ source=127.0.0.1 namespace=\S*shop key=`)
+	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "key", "past", "search"}) {
+		t.Errorf("the logs have reads by %q, want one for each response with values", logged)
+	}
+	if strings.Contains(log, value) || !strings.Contains(log, "namespace=shop key=k") {
+		t.Errorf("the logs contain the value, or lack its key")
+	}
+
+	s := newShell(t, adminKey, c.nodes[0])
+	if out := s.mustRun("readers", "shop"); !strings.HasPrefix(out, "PRINCIPAL ") || len(found(out, `(?m)^(\w+) +\S+Z +\S+Z +127.0.0.1$`)) != len(want) {
+		t.Errorf("readers shop printed %q, want %d readers", out, len(want))
+	}
+	if out := s.mustRun("readers", "-by", "DIFF", "-json"); !slices.Equal(found(out, `"namespace":"(\w+)"`), []string{"other", "shop"}) {
+		t.Errorf("readers -by printed %q, want other and shop", out)
+	}
+	if out := newShell(t, rejected, c.nodes[0]).mustRun("readers", "-by", "diff"); !strings.Contains(out, "other") || strings.Contains(out, "shop") {
+		t.Errorf("an admin of other got %q, want only that namespace", out)
+	}
+
+	// A node that is down is named, and one whose file is damaged starts and reports the loss.
+	damaged := c.nodes[2]
+	damaged.stop()
+	for _, args := range [][]string{{"readers", "shop"}, {"key"}} {
+		eventually(t, waitTimeout, func() error {
+			if code, _, stderr := s.run("", args...); code != 0 || !strings.Contains(stderr, "node3") {
+				return fmt.Errorf("%s: exit status %d, %q; want a warning about node3", args, code, stderr)
+			}
+			return nil
+		})
+	}
+	if err := os.WriteFile(filepath.Join(damaged.data, usageFile), []byte(`{"reads":[{`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	damaged.start()
+	c.waitReady()
+	if _, _, stderr := newShell(t, adminKey, damaged).run("", "readers", "shop"); !strings.Contains(stderr, "dropped") {
+		t.Errorf("after losing a file: got %q, want a warning about dropped records", stderr)
+	}
+}
+
+// TestUsageLimits checks that the tokens of one API key evict only that key's oldest records, that a
+// token's read goes to the API keys that allow it, and what remains of a removed API key.
+func TestUsageLimits(t *testing.T) {
+	t.Parallel()
+	keys := []apiKey{
+		{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Issuer: "ci"}},
+		{Name: "docs", keyPolicy: keyPolicy{Role: "reader", Issuer: "ci", Namespaces: patterns{"docs"}}},
+		{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}},
+	}
+	ring, u, start := newKeyRing(keys, nil), newUsageLog(), time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	u.record(ring.keys[2].caller, []string{"shop"}, "10.0.0.1", start)
+	u.record(ring.keys[2].caller, []string{"shop"}, "10.0.0.2", start.Add(time.Second))
+	token := ring.inherit(caller{}, "ci", func(requiredClaims) bool { return true })
+	for i := range maxReadsPerKey + 1 {
+		token.principal = fmt.Sprint("job", i)
+		u.record(token, []string{"shop"}, "10.0.0.3", start.Add(time.Duration(i)*time.Minute))
+	}
+
+	query := func(apiKey string) usageSummary {
+		return u.summary(usageQuery{reads: true, keys: true, apiKey: apiKey})
+	}
+	ana := []readRecord{{"shop", "ana", start, start.Add(time.Second), "10.0.0.2", "ana"}}
+	if d := cmp.Diff(ana, query("ana").Reads); d != "" {
+		t.Errorf("reads of ana (-want +got):\n%s", d)
+	}
+	ci := query("ci")
+	if len(ci.Reads) > maxReadsPerKey || len(ci.Reads) < maxReadsPerKey/2 || ci.DroppedBefore.IsZero() ||
+		slices.ContainsFunc(ci.Reads, func(r readRecord) bool { return !r.LastRead.After(ci.DroppedBefore) }) {
+		t.Errorf("got %d reads of ci, dropped before %v; want only the oldest dropped", len(ci.Reads), ci.DroppedBefore)
+	}
+	if docs := query("docs"); docs.Reads != nil || docs.LastUsed["docs"].IsZero() {
+		t.Errorf("got %d reads of docs, last used %v; want a use without reads", len(docs.Reads), docs.LastUsed["docs"])
+	}
+
+	u.prune(keys[:2])
+	if sum := query("ana"); len(sum.Reads) != 1 || !slices.Equal(slices.Sorted(maps.Keys(sum.LastUsed)), []string{"ci", "docs"}) {
+		t.Errorf("after removing ana: got %+v, want her read but not her last use", sum)
+	}
+	for i := range maxRevokedKeys {
+		gone := newKeyRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}}, nil)
+		u.record(gone.keys[0].caller, []string{"shop"}, "", start.Add(time.Hour))
+	}
+	if u.prune(keys[:2]); query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
+		t.Error("want only the reads of the removed API key that was used least recently to be dropped")
+	}
+}
+
+// TestUsageSavedPeriodically checks that a node that is killed loses at most one interval.
+func TestUsageSavedPeriodically(t *testing.T) {
+	t.Parallel()
+	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
+	synctest.Test(t, func(t *testing.T) {
+		u, ring := newUsageLog(), newKeyRing([]apiKey{{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}}, nil)
+		go u.saveEvery(t.Context(), time.Minute, dir, log)
+		for _, ns := range []string{"first", "second"} {
+			u.record(ring.keys[0].caller, []string{ns}, "10.0.0.1", time.Now())
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			loaded, q := newUsageLog(), usageQuery{reads: true, keys: true, namespace: ns}
+			loaded.load(dir, log)
+			if d := cmp.Diff(u.summary(q), loaded.summary(q)); d != "" {
+				t.Errorf("saved summary (-want +got):\n%s", d)
+			}
+		}
+	})
+}
