@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -205,6 +206,14 @@ func TestReaders(t *testing.T) {
 	if out := newShell(t, rejected, c.nodes[0]).mustRun("readers", "-by", "diff"); !strings.Contains(out, "other") || strings.Contains(out, "shop") {
 		t.Errorf("an admin of other got %q, want only that namespace", out)
 	}
+
+	s.mustFail(1, "no namespace", "readers", "none")
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.URL.Path = strings.Replace(r.URL.Path, "readers", "unknown", 1)
+		newNodeProxy(t, c.nodes[0]).ServeHTTP(w, r)
+	}))
+	defer old.Close()
+	newShell(t, adminKey, &node{url: old.URL}).mustFail(1, "upgrade", "readers", "shop")
 
 	// A node that is down is named, and one whose file is damaged starts and reports the loss.
 	damaged := c.nodes[2]
