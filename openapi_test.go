@@ -725,6 +725,7 @@ var extraErrorStatuses = map[string][]int{
 	"GET /swagger/{file}":               {404},
 
 	"GET /api/v1/namespaces/{ns}/programs": {404},
+	"GET /api/v1/namespaces/{ns}/readers":  {404},
 }
 
 // specName returns a route's method and path as the spec writes them.
