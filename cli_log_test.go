@@ -205,3 +205,16 @@ func FuzzParseStateFile(f *testing.F) {
 		}
 	})
 }
+
+// TestForwarderKeepsPrivateKey checks that a hook does not inherit CONFMAN_AGE_KEY.
+func TestForwarderKeepsPrivateKey(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	n.put(t, "forwarder-key", "A", "1")
+	s := newShell(t, adminKey, n)
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=", "CONFMAN_AGE_KEY=private")
+	s.startForwarder("forwarder-key", "-since", "0", "--", "sh", "-c", `echo "[$CONFMAN_AGE_KEY]" >received`)
+	if got := s.waitForText("received", `\[.*\]`); got != "[]" {
+		t.Errorf("the hook received %s", got)
+	}
+}

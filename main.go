@@ -53,6 +53,9 @@ import (
 
 func main() {
 	installFallbackRoots()
+	if err := takeAgeKey(); err != nil {
+		exit(err)
+	}
 	if len(os.Args) > 2 && os.Args[1] == "help" { // confman help set
 		os.Args = []string{os.Args[0], os.Args[2], "-h"}
 	}

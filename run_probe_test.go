@@ -19,7 +19,7 @@ import (
 )
 
 // levelProbe fails if LEVEL is "sick", or if the service's directory has a file named broken.
-const levelProbe = `echo secret-output; [ "$LEVEL" != sick ] && [ ! -e broken ]`
+const levelProbe = `echo secret-output; [ "$LEVEL" != sick ] && [ ! -e broken ] && [ -z "$CONFMAN_AGE_KEY" ]`
 
 // checkNotes expects the child to have noted exactly want.
 func (svc *service) checkNotes(want ...string) {
@@ -127,6 +127,7 @@ func TestRunProbe(t *testing.T) {
 		t.Parallel()
 		n.put(t, ns, "LEVEL", level)
 		s := newShell(t, adminKey, n)
+		s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=", "CONFMAN_AGE_KEY=not for probes")
 		return s, s.startService(append([]string{"-healthy", "0s", ns}, args...)...)
 	}
 	const reason = "-probe failed: exit status 1"

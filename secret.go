@@ -149,9 +149,24 @@ func decryptWithType(secret string) (value, typ string, err error) {
 	return value, typ, nil
 }
 
+// ageKeyFromEnv is the value of CONFMAN_AGE_KEY.
+var ageKeyFromEnv string
+
+// takeAgeKey moves CONFMAN_AGE_KEY out of the environment, so that no child process inherits it.
+func takeAgeKey() error {
+	ageKeyFromEnv = os.Getenv("CONFMAN_AGE_KEY")
+	if ageKeyFromEnv != "" && os.Getenv("CONFMAN_AGE_KEY_FILE") != "" {
+		return usageErrorf("CONFMAN_AGE_KEY and CONFMAN_AGE_KEY_FILE are both set; unset one of them")
+	}
+	return os.Unsetenv("CONFMAN_AGE_KEY")
+}
+
 // loadIdentities returns the user's private keys. It can return both keys and an error, which then
 // describes the last file that yielded none.
 func loadIdentities() (identities []age.Identity, lastErr error) {
+	if ageKeyFromEnv != "" {
+		return parseIdentities("CONFMAN_AGE_KEY", []byte(ageKeyFromEnv))
+	}
 	paths, err := identityFiles()
 	if err != nil {
 		return nil, err
@@ -164,9 +179,8 @@ func loadIdentities() (identities []age.Identity, lastErr error) {
 	return identities, lastErr
 }
 
-// parseIdentityFile returns the private keys in a file. It skips other lines, such as plugin
-// identities.
-func parseIdentityFile(path string) (identities []age.Identity, err error) {
+// parseIdentityFile returns the private keys in a file.
+func parseIdentityFile(path string) ([]age.Identity, error) {
 	b, err := readIdentityFile(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && inContainer():
@@ -176,13 +190,19 @@ func parseIdentityFile(path string) (identities []age.Identity, err error) {
 	case err != nil:
 		return nil, withChownHint(filepath.Dir(path), err)
 	}
-	for line := range strings.Lines(normalizeText(b)) {
-		if found, err := age.ParseIdentities(strings.NewReader(line)); err == nil {
+	return parseIdentities(path, b)
+}
+
+// parseIdentities returns the private keys in the text of a file or variable. It skips other lines,
+// such as plugin identities.
+func parseIdentities(source string, text []byte) (identities []age.Identity, err error) {
+	for line := range strings.Lines(normalizeText(text)) {
+		if found, err := age.ParseIdentities(strings.NewReader(strings.TrimSpace(line))); err == nil {
 			identities = append(identities, found...)
 		}
 	}
 	if len(identities) == 0 {
-		return nil, fmt.Errorf("%s is not a private key file; expected a line that starts with AGE-SECRET-KEY-", path)
+		return nil, fmt.Errorf("%s is not a private key; expected a line that starts with AGE-SECRET-KEY-", source)
 	}
 	return identities, nil
 }
@@ -240,7 +260,7 @@ func readIdentityFile(path string) ([]byte, error) {
 func identityFiles() ([]string, error) {
 	list := os.Getenv("CONFMAN_AGE_KEY_FILE")
 	if hasCredential(list) { // it must not become the name of a new file either
-		return nil, errors.New("CONFMAN_AGE_KEY_FILE holds a key instead of a path; save the private key in a file")
+		return nil, errors.New("CONFMAN_AGE_KEY_FILE holds a key instead of a path; use CONFMAN_AGE_KEY for a private key")
 	}
 	if paths := filepath.SplitList(list); len(paths) > 0 {
 		return paths, nil
@@ -260,6 +280,9 @@ func identityFiles() ([]string, error) {
 // ensureIdentity generates a private key if the user has none. It returns the path of the new file,
 // or "" if one already existed.
 func ensureIdentity() (created string, err error) {
+	if ageKeyFromEnv != "" {
+		return "", nil
+	}
 	paths, err := identityFiles()
 	if err != nil {
 		return "", err
