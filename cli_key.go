@@ -405,5 +405,43 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	if session >= 0 && keys[session].Name != name {
 		c.warnStillRecipient(ctx, keys[session].Name)
 	}
+	if i := max(session, slices.IndexFunc(keys, func(k keyInfo) bool { return k.Name == name })); i >= 0 {
+		principal := keys[i].Principal
+		c.warnIssuedKeys(ctx, principal, slices.Delete(keys, i, i+1))
+	}
 	return nil
+}
+
+// warnIssuedKeys lists those of the API keys that a principal created or changed. Revoking the
+// principal's own API key does not affect them.
+func (c *keyCmd) warnIssuedKeys(ctx context.Context, principal string, keys []keyInfo) {
+	var names []string
+	changed := map[string]bool{}
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{author: principal, pageSize: "1000"}) {
+		if err != nil {
+			warnf("cannot list the API keys that %s created: %v", principal, err)
+			return
+		}
+		if e.Action == "key.set" && e.Actor == principal {
+			changed[e.Key] = true
+		}
+	}
+	for _, k := range keys {
+		if changed[k.Name] && k.MatchedKeys == nil && !c.isRecreatedSince(ctx, k.Name, principal) {
+			names = append(names, k.Name)
+		}
+	}
+	if names != nil {
+		warnf("%s created or changed these API keys, and may still hold them: %s; rotate or remove them", principal, strings.Join(names, ", "))
+	}
+}
+
+// isRecreatedSince reports whether an API key was removed after a principal last changed it.
+func (c *keyCmd) isRecreatedSince(ctx context.Context, name, principal string) bool {
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{key: name}) {
+		if err != nil || e.Action == "key.delete" || e.Action == "key.set" && e.Actor == principal {
+			return e.Action == "key.delete"
+		}
+	}
+	return false
 }

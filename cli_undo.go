@@ -530,11 +530,18 @@ func (c *redactCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	current, err := c.getEntry(ctx, reference{ns: ns}, key)
+	if err != nil && !isNotFound(err) {
+		return err
+	}
+	if err == nil && !isEncrypted(current.Value) {
+		warnf("the current value of %s is not redacted and is still readable; if it has leaked, replace or delete it, then redact again", key)
+	}
 	if preview.isEmpty() {
 		fmt.Println("nothing to redact")
 		return nil
 	}
-	if err := c.warnIfSecretLeaked(ctx, ns, key); err != nil {
+	if err := c.warnIfSecretLeaked(ctx, ns, key, current.Value); err != nil {
 		return err
 	}
 	c.printNewNotes(preview.Notes...)
@@ -591,15 +598,11 @@ func (c *redactCmd) previewKey(ctx context.Context, ns, name string) (key string
 
 // warnIfSecretLeaked warns if the current value is a secret that was once stored unencrypted. Only
 // a recipient can tell, so the server cannot.
-func (c *redactCmd) warnIfSecretLeaked(ctx context.Context, ns, key string) error {
-	current, err := c.getEntry(ctx, reference{ns: ns}, key)
-	if isNotFound(err) || err == nil && !isEncrypted(current.Value) {
+func (c *redactCmd) warnIfSecretLeaked(ctx context.Context, ns, key, current string) error {
+	if !isEncrypted(current) {
 		return nil
 	}
-	if err != nil {
-		return err
-	}
-	plaintext, err := decryptSecret(current.Value)
+	plaintext, err := decryptSecret(current)
 	if err != nil {
 		warnf("cannot decrypt %s to check that it differs from the redacted values", key)
 		return nil
