@@ -180,7 +180,7 @@ func (p plan) print() {
 		fmt.Fprintf(&diff, "%s # %s\n", strings.TrimSuffix(from, "\n"), d.From.Type)
 		fmt.Fprintf(&diff, "%s # %s\n", strings.TrimSuffix(to, "\n"), d.To.Type)
 	}
-	fmt.Fprintf(safeStdout, "%s:\n%s", heading, diff.String())
+	printPreview(heading + ":\n" + diff.String())
 	printRestarts(p.programs)
 	p.warnPlaintextPasswords()
 }

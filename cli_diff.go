@@ -298,7 +298,7 @@ func (r settingRow) cells() []string {
 		case isEncrypted(*value):
 			cells[i] = redactedValue
 		case mayBePassword(r.name, *value):
-			cells[i] = "(hidden)"
+			cells[i] = hiddenValue
 		default:
 			shown[i] = *value
 		}

@@ -132,6 +132,9 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if err != nil {
 		return err
 	}
+	if c.show {
+		printNotes(foreignSecretNotes(ref.ns, data.values()))
+	}
 	source := func(string) reference { return ref }
 	switch {
 	case c.json:
@@ -237,7 +240,10 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 		_, err = safeWriter{out}.Write(b)
 		return err
 	}
-	return c.printValue(out, ref, name, string(b))
+	if err = c.printValue(out, ref, name, string(b)); err == nil {
+		printNotes(foreignSecretNotes(ref.ns, map[string]string{key: string(b)}))
+	}
+	return err
 }
 
 // sectionAdvice lists the keys below the first of some missing names that has any, or returns "".
@@ -323,6 +329,9 @@ func (c *getCmd) printSources(out *os.File, variables map[string]string, source 
 	if err := c.decryptOrMask(out, variables, source); err != nil {
 		return err
 	}
+	if err := c.checkLimits(out, variables, source); err != nil {
+		return err
+	}
 	if !isTerminal(out) {
 		printNotes(envFileNotes(variables, false))
 	}
@@ -332,6 +341,14 @@ func (c *getCmd) printSources(out *os.File, variables map[string]string, source 
 		}
 	}
 	return nil
+}
+
+// checkLimits applies checkLimitedValues to output that a dotenv library may read.
+func (c *getCmd) checkLimits(out *os.File, variables map[string]string, source sourceFunc) error {
+	if c.plain || isTerminal(out) {
+		return nil
+	}
+	return checkLimitedValues(variables, func(name string) bool { return c.limits[source(name).ns] != nil })
 }
 
 // decryptOrMask rewrites the secrets in variables. It decrypts them with -show, and masks them with
@@ -366,6 +383,9 @@ func warnEncrypted(variables map[string]string) {
 // printEnv prints NAME=VALUE lines.
 func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sourceFunc) error {
 	if err := c.decryptOrMask(out, variables, source); err != nil {
+		return err
+	}
+	if err := c.checkLimits(out, variables, source); err != nil {
 		return err
 	}
 	if c.hide { // recipients are not managed by "confman apply"

@@ -68,7 +68,7 @@ func (c *importCmd) register(f *flag.FlagSet) {
 		}
 		return nil
 	})
-	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
+	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt passwords or to replace secrets")
 	f.BoolFunc("secret", "encrypt the values, replacing existing secrets; -secret=A,B selects only these keys; repeatable",
 		c.toEncrypt.add)
 }
@@ -112,10 +112,13 @@ func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, curren
 	if selected.names, err = f.selectKeys(selected.names); err != nil {
 		return file, usageErrorf("%s", asProblem(err).detail)
 	}
-	f.protect(stored, selected.has)
 	if _, _, err := f.planImport(stored, false); err != nil { // before any prompt
 		return file, describeProblem(err)
 	}
+	if selected, err = c.offerReplacement(f.values, stored, selected); err != nil {
+		return file, err
+	}
+	f.protect(stored, selected.has)
 	printNotes(f.notes)
 
 	types := map[string]string{}
@@ -138,6 +141,41 @@ func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, curren
 	maps.Copy(file.values, replacements)
 	err = file.plan(parsedFile{format: formatTyped, values: f.values}, stored, false)
 	return file, describeProblem(err)
+}
+
+// offerReplacement asks whether to replace the secrets that differ from the file, which would otherwise
+// pair a new user name with an old password. It adds them to the selection if the user agrees. If it
+// cannot prompt, it prints a warning.
+func (c *importCmd) offerReplacement(values, stored map[string]typedValue, selected secretSelection) (secretSelection, error) {
+	var keys []string
+	verb := "has"
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		value, old := values[key], stored[key].Value
+		isOmitted := value.text() == "" || value.Value == redactedValue || matchesList("placeholder", value.Value)
+		if !isEncrypted(old) || isOmitted || value.Value == old || selected.has(key) {
+			continue
+		}
+		plaintext, err := decryptSecret(old)
+		if err != nil {
+			verb = "may have"
+		}
+		if plaintext != value.Value {
+			keys = append(keys, key)
+		}
+	}
+	if keys == nil {
+		return selected, nil
+	}
+	finding := fmt.Sprintf("the file %s other values for the secrets %s", verb, joinKeys(keys))
+	if c.yes || !isInteractive() {
+		warnf("%s; add -secret=%s to replace them in the same revision", finding, shellQuote(strings.Join(keys, ",")))
+		return selected, nil
+	}
+	yes, err := promptOnTTY(finding+". Replace them?", yesOrNo)
+	if yes {
+		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, keys)}
+	}
+	return selected, err
 }
 
 // readFile reads and parses a file, or standard input.
@@ -174,6 +212,7 @@ func (c *exportCmd) register(f *flag.FlagSet) {
 	registerFormat(f, &c.format)
 	f.StringVar(&c.outFile, "o", "-", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.hide, "hide", false, `write (sealed) in place of secrets, as "confman apply" expects`)
+	c.limits.register(f)
 }
 
 func (c *exportCmd) check(args []string) (err error) {
@@ -196,8 +235,10 @@ func (c *exportCmd) check(args []string) (err error) {
 	if err := rejectKeyPath(args[0]); err != nil {
 		return err
 	}
-	c.refs, err = parseArgReferences(args[0], time.Now())
-	return err
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
 }
 
 func (c *exportCmd) run(ctx context.Context, _ []string) error {
@@ -238,6 +279,9 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 			for name, v := range values {
 				variables[name] = v.text()
 			}
+			if err := checkLimitedValues(variables, func(name string) bool { return ls[m.values[name].layer].allowed != nil }); err != nil {
+				return err
+			}
 			return printEnvFile(out, variables, false, true)
 		}
 		b, err := managedFile{path: c.outFile, format: c.format}.render(values)
@@ -269,7 +313,7 @@ func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
 		}
 		if c.hide {
 			ls[i].keys = maps.Clone(ls[i].Entries)
-			delete(ls[i].keys, recipientsKey)
+			maps.DeleteFunc(ls[i].keys, func(key string, _ typedValue) bool { return key == recipientsKey || !ls[i].suppliesKey(key) })
 		} else {
 			ls[i] = ls[i].decrypt()
 		}
@@ -287,10 +331,16 @@ func (ls layers) mergeExported() (*merger, error) {
 			return nil, fmt.Errorf("%s: %s", l.ns, asProblem(err).detail)
 		}
 		for name, key := range keys {
-			merged[name] = layerValue{typedValue: l.keys[key], layer: i, key: key, isSecret: isEncrypted(l.Entries[key].Value)}
+			v := layerValue{typedValue: l.keys[key], layer: i, key: key, isSecret: isEncrypted(l.Entries[key].Value)}
 			upper := envName(name)
-			if _, ok := merged[upper]; ok && keys[upper] == "" && !isProtectedVariable(upper) {
-				merged[upper] = merged[name]
+			_, setsUpper := merged[upper]
+			if l.allowed.allows(name) {
+				merged[name] = v
+			} else {
+				setsUpper = true // -allow HOURS accepts the key hours, but only under that name
+			}
+			if setsUpper && keys[upper] == "" && !isProtectedVariable(upper) && l.allowed.allows(upper) {
+				merged[upper] = v
 			}
 		}
 	}

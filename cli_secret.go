@@ -46,6 +46,7 @@ type encryptedFile struct {
 	values   map[string]string // by name
 	existing map[string]string // the values that they replace; see predecessors
 	isNew    bool              // the namespace does not exist yet
+	newKeys  map[string]string // by name: the keys that it adds to a namespace with recipients
 
 	types          map[string]string     // of the values that have one; the others inherit theirs
 	stored         map[string]entry      // the entries that hold the existing values
@@ -63,13 +64,16 @@ type encryptedFile struct {
 func newEncryptedFile(current namespaceData, values, types, keys map[string]string) encryptedFile {
 	file := encryptedFile{
 		values: values, types: types, isNew: current.entries == nil,
-		existing: map[string]string{}, stored: map[string]entry{},
+		existing: map[string]string{}, stored: map[string]entry{}, newKeys: map[string]string{},
 	}
 	predecessor := predecessors(current)
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		key := cmp.Or(keys[name], name)
 		e := predecessor(key)
 		if e.Key == "" {
+			if current.entries[recipientsKey].Value != "" {
+				file.newKeys[name] = key
+			}
 			continue
 		}
 		file.existing[name], file.stored[name] = e.Value, e
@@ -303,11 +307,20 @@ func warnRecipientChange(ns, oldList, newList string) {
 // offerEncryption asks whether to encrypt the settings that look like passwords, before any node
 // sees them. It returns their names if the user agrees. If it cannot prompt, it prints a warning.
 func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (names []string, err error) {
-	for name, value := range file.values {
-		// An existing value is either a secret already or was deliberately left unencrypted.
-		undecided := file.existing[name] == "" && !selected.has(name) && name != recipientsKey
-		if undecided && looksLikePassword(name, value) {
+	lookups, revertsToPlaintext := 0, false
+	for _, name := range slices.Sorted(maps.Keys(file.values)) {
+		value, old := file.values[name], file.existing[name]
+		if value == old || isEncrypted(old) || redact(value) == redactedValue || selected.has(name) || name == recipientsKey {
+			continue
+		}
+		isPassword := looksLikePassword(name, value)
+		if key, isNew := file.newKeys[name]; isNew && !isPassword && value != "" && lookups < maxHistoryLookups {
+			lookups++
+			isPassword = c.wasSecret(ctx, ns, key)
+		}
+		if isPassword {
 			names = append(names, name)
+			revertsToPlaintext = revertsToPlaintext || old != "" && c.revert != "" // which a secret must not
 		}
 	}
 	if names == nil {
@@ -317,9 +330,8 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	if err != nil || isRules { // a validation rule for a password is not a password
 		return nil, err
 	}
-	slices.Sort(names)
 	list := strings.Join(names, ", ")
-	if c.yes || !isInteractive() {
+	if c.yes || !isInteractive() || revertsToPlaintext {
 		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, strings.Join(names, ","))
 		return nil, nil
 	}
@@ -341,6 +353,17 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	return names, nil
+}
+
+// maxHistoryLookups limits the requests that one write spends on wasSecret.
+const maxHistoryLookups = 100
+
+// wasSecret reports whether the history shows that a key held a secret when it was deleted.
+func (c *cli) wasSecret(ctx context.Context, ns, key string) bool {
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1"}) {
+		return err == nil && e.OldValue != nil && isEncrypted(*e.OldValue)
+	}
+	return false
 }
 
 // isRulesNamespace reports whether a namespace holds validation rules, or will after this write.

@@ -26,6 +26,7 @@ type setCmd struct {
 	files     []string // KEY=FILE
 	typ       string   // empty if keys keep their types
 	toEncrypt secretSelection
+	fromFlag  []string // the command line from the first -secret on
 }
 
 // typeNames are the values of -type.
@@ -46,6 +47,28 @@ func (c *setCmd) register(f *flag.FlagSet) {
 		return nil
 	})
 }
+
+func (c *setCmd) parse(args []string) ([]string, error) {
+	if i := slices.IndexFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-secret") || strings.HasPrefix(arg, "--secret") }); i >= 0 {
+		c.fromFlag = args[i:]
+	}
+	return c.cli.parse(args)
+}
+
+// exemptLeadingSettings leaves the settings before -secret in plaintext, in a command such as
+// "set NS A=1 -secret B". Without a key after the flag, the user probably meant to encrypt them.
+func (c *setCmd) exemptLeadingSettings(settings []string) {
+	first := slices.IndexFunc(settings, func(s string) bool { return slices.Contains(c.fromFlag, s) })
+	if first <= 0 || c.toEncrypt.names != nil || slices.ContainsFunc(settings[:first], isBareKey) {
+		return
+	}
+	for _, setting := range slices.Concat(settings[first:], c.files) {
+		key, _, _ := strings.Cut(setting, "=")
+		c.toEncrypt.names = append(c.toEncrypt.names, key)
+	}
+}
+
+func isBareKey(setting string) bool { return !strings.Contains(setting, "=") }
 
 func (c *setCmd) check(args []string) error {
 	ns, settings := args[0], args[1:]
@@ -78,9 +101,9 @@ func (c *setCmd) check(args []string) error {
 
 func (c *setCmd) run(ctx context.Context, args []string) error {
 	ns, settings := args[0], args[1:]
-	readsSecret := c.toEncrypt.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
+	c.exemptLeadingSettings(settings)
 	// Fail before reading a secret that has no recipient. An interactive user becomes the first one.
-	if readsSecret && !isInteractive() {
+	if slices.ContainsFunc(settings, isBareKey) && !isInteractive() {
 		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
 		if err != nil {
 			return err
@@ -156,7 +179,7 @@ func (c *cli) writeFile(ctx context.Context, ns string, names []string, prepare 
 		warnf("%s is a new namespace", ns)
 	}
 	if isTerminal(os.Stdout) {
-		fmt.Fprint(safeStdout, file.diffSummary())
+		printPreview(file.diffSummary())
 	}
 	if result.Changed > 0 {
 		printRestarts(programs)
@@ -188,17 +211,21 @@ func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 		return c.readStdin()
 	}
 	for i, setting := range settings {
+		if key, value, hasValue := strings.Cut(setting, "="); hasValue { // before any prompt
+			if err := c.checkArgValue(key, value, i == len(settings)-1); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for _, setting := range settings {
 		key, value, hasValue := strings.Cut(setting, "=")
-		if hasValue {
-			err = c.checkArgValue(key, value, i == len(settings)-1)
-		} else {
-			value, err = readSecretValue(key)
+		if !hasValue {
+			if value, err = readSecretValue(key); err != nil {
+				return nil, err
+			}
 			if !c.toEncrypt.has(key) { // a prompted value is a secret, even if -secret=A omits it
 				c.toEncrypt.names = append(c.toEncrypt.names, key)
 			}
-		}
-		if err != nil {
-			return nil, err
 		}
 		if text, err = appendSetting(text, key, value); err != nil {
 			return nil, err
@@ -240,7 +267,7 @@ func (c *setCmd) readStdin() ([]byte, error) {
 func (c *setCmd) checkArgValue(key, value string, isLast bool) error {
 	if c.toEncrypt.has(key) {
 		return usageErrorf("the value of %s would be saved in your shell history; "+
-			"use -secret %[1]s in a separate command to be prompted for it", key)
+			"use -secret %[1]s to be prompted for it, and put plaintext settings before -secret", key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
 		warnf("%s is set to the literal text %s; use -f %[1]s=%[3]s to read the file", key, value, file)

@@ -57,7 +57,7 @@ func TestSetTerminalDiff(t *testing.T) {
 	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "CI=true") // suppress the offer to encrypt passwords
 	const ns = "set-shows"
-	passwordNote := regexp.MustCompile(`confman: .*-secret=SMTP_PASS.*\n`)
+	passwordNote := regexp.MustCompile(`confman: .*(-secret=|are not encrypted).*\n`)
 	check := func(want string, args ...string) {
 		t.Helper()
 		code, out := s.runInTerminal(nil, append([]string{"set", ns}, args...)...)
@@ -68,8 +68,8 @@ func TestSetTerminalDiff(t *testing.T) {
 	}
 	check("confman: set-shows is a new namespace\n+ URL='http://x/?a=1'\n", "URL=http://x/?a=1")
 	check("- URL='http://x/?a=1'\n+ URL='http://x/?a=1&b=2'\n", "URL=http://x/?a=1&b=2")
-	check("(note)\n+ SMTP_PASS='(hidden)'\n", "SMTP_PASS=hunter2", "URL=http://x/?a=1&b=2")
-	check("- URL='http://x/?a=1&b=2'\n+ URL='(hidden)'\n", "URL=http://x:hunter2@y/")
+	check("(note)\n+ SMTP_PASS='(hidden)'\n(note)\n", "SMTP_PASS=hunter2", "URL=http://x/?a=1&b=2")
+	check("(note)\n- URL='http://x/?a=1&b=2'\n+ URL='(hidden)'\n(note)\n", "URL=http://x:hunter2@y/")
 	if code, out := s.runInTerminal(nil, "set", ns, "SMTP_PASS=hunter2"); code != 0 || out != "nothing to change\r\n" {
 		t.Errorf("set of the same value: got exit code %d, %q; want no change", code, out)
 	}

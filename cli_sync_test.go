@@ -336,6 +336,7 @@ func TestSyncInvalidSettings(t *testing.T) {
 		{"secret/web common,shop", "HIDDEN", []string{"HIDDEN=" + secret}},
 		{"secret/web common,shop", "HIDDEN_B", []string{"hidden/b=1", "hidden.b=2"}},
 		{"secret/web -file B_BASE64=b common,shop", "B_BASE64 in base64", []string{"B_BASE64=%"}},
+		{"secret/web -allow shop=* -file app.env common,shop", "unsafe in a .env file: HIDDEN", []string{"HIDDEN=${A}"}},
 		{"configmap/web common,shop", "ConfigMap", []string{"HIDDEN=" + secret}},
 		{"configmap/web -file app.json common,shop", "ConfigMap", []string{"HIDDEN=" + secret}},
 		{"secret/web -file c=tls.crt -file k=tls.key shop", "its private key", []string{"c=" + text(t, certFile), "k=" + text(t, otherKey)}},
@@ -749,8 +750,9 @@ func TestSyncCommand(t *testing.T) {
 	before := ids()
 	svc.stopSync()
 
-	// The new process takes over the report.
+	// The new process takes over the report. It has the private key in a variable.
 	s.mustRun("set", "sync-command", "A=0")
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=", "CONFMAN_AGE_KEY="+text(t, filepath.Join(s.dir, "age.key")))
 	svc = s.startSync("secret/web sync-command")
 	svc.waitForLog("updated")
 	s.waitForPrograms("sync-command", `\A.*\nsecret/web@shop +\S+ +running.*\n\z`)

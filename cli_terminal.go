@@ -87,7 +87,7 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 		case e == nil:
 			return nil
 		case hidePasswords && mayBePassword(key, e.Value):
-			return &entry{Value: "(hidden)"}
+			return &entry{Value: hiddenValue}
 		}
 		return &entry{Value: redact(e.Value)}
 	}
@@ -120,7 +120,18 @@ func withComment(line, comment string) string {
 }
 
 // printDiff previews differences on standard output. It hides passwords, because CI logs the output.
-func printDiff(diffs ...difference) { fmt.Fprint(safeStdout, formatDiff(diffs, true)) }
+func printDiff(diffs ...difference) { printPreview(formatDiff(diffs, true)) }
+
+// hiddenValue is displayed in place of an unencrypted value that may be a password.
+const hiddenValue = "(hidden)"
+
+// printPreview prints the result of formatDiff, and explains that hiding a value does not protect it.
+func printPreview(diff string) {
+	fmt.Fprint(safeStdout, diff)
+	if strings.Contains(diff, "="+shellQuote(hiddenValue)) {
+		warnf("%s values are not encrypted, only left out of this preview", hiddenValue)
+	}
+}
 
 // diffKey returns the difference of one key between two sets of values.
 func diffKey(key string, before, after map[string]string) difference {

@@ -561,6 +561,41 @@ func TestDotenvWarnings(t *testing.T) {
 	}
 }
 
+// TestLimitedValuesStayValues checks that real parsers find no other variable in the values that
+// checkLimitedValues accepts, and expand none, whatever the trusted value before them.
+func TestLimitedValuesStayValues(t *testing.T) {
+	t.Parallel()
+	rng, dir := seededRand(t), t.TempDir()
+	pieces := []string{"a", " ", "'", `"`, `\`, "$", "${Z}", "$Z", "`", "#", "\n", "\r", `\n`, "\u2028", "EVIL=1", "\nEVIL=1\n", "\nEVIL: 1\n"}
+	var files []map[string]string
+	for len(files) < 3000 {
+		variables := map[string]string{"A": []string{"a", `C:\`, `it's "a"`, "a \nb"}[rng.IntN(4)], "Z": "private"}
+		for range rng.IntN(10) {
+			variables[[]string{"B", "C"}[rng.IntN(2)]] += pieces[rng.IntN(len(pieces))]
+		}
+		if checkLimitedValues(variables, func(name string) bool { return name == "B" || name == "C" }) == nil {
+			text, _ := formatEnvFile(variables, false)
+			writeFile(t, filepath.Join(dir, fmt.Sprint(len(files))), text)
+			files = append(files, variables)
+		}
+	}
+	libraries := []string{"node", "python-dotenv"}
+	if os.Getenv("CONFMAN_LONG") != "" { // these are downloaded
+		libraries = append(libraries, "dotenv", "godotenv")
+	}
+	for _, library := range libraries {
+		parsed := parseWithLibrary(t, library, dir, len(files))
+		if parsed == nil {
+			t.Errorf("cannot run %s", library)
+		}
+		for i, got := range parsed {
+			if _, injected := got["EVIL"]; injected || strings.Contains(got["B"]+got["C"], "private") {
+				t.Fatalf("%s reads %q as %q", library, files[i], got)
+			}
+		}
+	}
+}
+
 // parseWithLibrary parses the files named 0, 1 and so on in dir with a dotenv library. It returns
 // nil if the library is unavailable.
 func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []map[string]string) {
@@ -615,6 +650,10 @@ func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []ma
 		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "dotenv@18.0.10")
 		out = run("node", "-e", `const all = []
 			for (let i = 0; i < process.argv[2]; i++) all.push(require("dotenv").parse(require("fs").readFileSync(process.argv[1] + "/" + i)))
+			console.log(JSON.stringify(all))`, dir, n)
+	case "node": // the parser of --env-file
+		out = run("node", "-e", `const all = []
+			for (let i = 0; i < process.argv[2]; i++) all.push(util.parseEnv(fs.readFileSync(process.argv[1] + "/" + i, "utf8")))
 			console.log(JSON.stringify(all))`, dir, n)
 	case "python-dotenv":
 		script := `import dotenv, json, logging, os, sys

@@ -44,7 +44,7 @@ func mayBePassword(name, value string) bool {
 		return true
 	}
 	isPublic := matchesList("identifierName", words) || matchesList("quantity", value) || matchesList("placeholder", value)
-	if !isPublic && matchesList("suspectValue", value) {
+	if !isPublic && (matchesList("suspectValue", value) || matchesList("randomValue", value)) {
 		return true
 	}
 	return hasField(value, isSuspectField) || looksLikePassword(name, value)
@@ -55,7 +55,8 @@ func mayBePassword(name, value string) bool {
 const maxPreviewScan = 16 << 10
 
 func isPasswordField(words, value string) bool {
-	if !matchesList("passwordName", words) || matchesList("descriptiveName", words) {
+	isRandomKey := matchesList("keyName", words) && !matchesList("lookupKeyName", words) && matchesList("randomValue", value)
+	if !isRandomKey && !matchesList("passwordName", words) || matchesList("descriptiveName", words) {
 		return false
 	}
 	harmless := []string{"switchValue", "placeholder", "quantity", "otherValue"}

@@ -318,6 +318,7 @@ func (ls layers) render() (contents [][]byte, err error) {
 		default:
 			text, _ := formatEnvFile(o.env, false) // only plain output can fail
 			contents[i] = []byte(text)
+			err = checkLimitedValues(o.env, func(name string) bool { return ls[ls.last(name)].allowed != nil })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cannot write %s: %w", f.path, err)

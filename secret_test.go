@@ -256,6 +256,38 @@ func (s *shell) wantInTerminal(wantCode int, phrase string, reply func(string) s
 	return out
 }
 
+// TestReplacementPrompts checks that import offers to replace a secret along with its user name, and
+// that set offers to encrypt what replaces a placeholder or a deleted secret.
+func TestReplacementPrompts(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, sharedNode(t))
+	s.resetHome()
+	const ns = "replacement-prompts"
+	s.okWithStderr("not encrypting", "", "set", ns, recipientsKey+"="+s.newAgeKey("ana"), "DB_PASSWORD=todo", "SMTP_PASS=todo")
+	want := func(settings string) {
+		t.Helper()
+		if got := s.mustRun("get", ns, "-show"); !strings.Contains(got, settings) {
+			t.Errorf("got %q, want %q", got, settings)
+		}
+	}
+	s.wantInTerminal(0, "+ DB_PASSWORD='(sealed)'", replyTo("Encrypt them?", "y\n"), "set", ns, "DB_USER=a", "DB_PASSWORD=old")
+
+	writeFile(t, filepath.Join(s.dir, "new.env"), "DB_USER=b\nDB_PASSWORD=new\n")
+	s.wantInTerminal(0, "1 changed", replyTo("DB_PASSWORD. Replace them?", "n\n"), "import", ns, "new.env")
+	want("DB_PASSWORD=old\nDB_USER=b\n")
+	s.mustRun("set", ns, "DB_USER=a")
+	s.wantInTerminal(0, "2 changed", replyTo("DB_PASSWORD. Replace them?", "y\n"), "import", ns, "new.env")
+	want("DB_PASSWORD=new\nDB_USER=b\n")
+	s.wantInTerminal(0, "DB_PASSWORD='(sealed)'", nil, "get", ns)
+
+	s.okWithStderr("encrypted to", "word", "set", ns, "-secret", "SAFE")
+	s.mustRun("rm", ns, "SAFE")
+	s.wantInTerminal(0, "+ SAFE='(sealed)'", replyTo("Encrypt them?", "y\n"), "set", ns, "SAFE=word")
+
+	// A secret cannot revert to plaintext, so there is nothing to offer.
+	s.wantInTerminal(0, "not encrypting", replyTo("Encrypt them?", "y\n"), "set", ns, "SMTP_PASS=word", "-revert", "1h")
+}
+
 // TestSharePrompts checks that the confirmation prompts identify the public key, and warn users who
 // would lose their own access.
 func TestSharePrompts(t *testing.T) {
@@ -815,6 +847,15 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"PASSWORD_RESET_URL=reset.html", "TOKEN_ISSUER=shop", "AWS_ACCESS_KEY_ID={aws-id}", "COMPASS=north",
 		"BYPASS=cache", "TOKENIZER=bpe", "MONKEY=tulpe", "PUBLIC_KEY=tulpe", "NEXT_PUBLIC_MAPS_API_KEY=tulpe",
 		"GREETING=tulpe", "=tulpe")
+
+	// A key is a credential if its value looks random, unless it is public or only identifies something.
+	add(true, "Jwt/Key=a sentence that signs tokens", "JWT_KEY=tulpe", "APP_KEY=mK2vX8qLr5tZn0wY", "maps/key2=5e8d1c7f0a2b4963",
+		"Session:Key=3c9f1f8e-6a0d-4a55-9c8e-2b7f4d1e0a6b", `A={"appKey":"mK2vX8qLr5tZn0wY"}`)
+	add(false, "APP_KEY=shop", "SORT_KEY=created_at", "CACHE_KEY=5e8d1c7f0a2b4963", "RECAPTCHA_SITE_KEY=mK2vX8qLr5tZn0wY",
+		"APP_KEY_ID=mK2vX8qLr5tZn0wY", "TLS_KEY=/etc/5e8d1c7f0a2b4963.pem")
+
+	// Empty collections and references to Kubernetes Secrets.
+	add(false, "imagePullSecrets=[]", "secrets={ }", `imagePullSecrets=[{"name":"registry"}]`, "auth/existingSecret=shop-db")
 
 	// Never passwords, whatever the name.
 	add(false, "PASSWORD=", "PASSWORD= ", "PASSWORD=12", "PASSWORD=-1.5", "PASSWORD=True", "PASSWORD=off",

@@ -337,6 +337,32 @@ func misreadByViper(value, quoted string) bool {
 	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
 }
 
+// referencePattern matches what dotenv-expand and similar libraries expand, even inside single quotes.
+var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]`)
+
+// checkLimitedValues returns an error if a value from a layer under -allow could set or read another
+// variable when a library parses the .env file.
+func checkLimitedValues(variables map[string]string, isLimited func(name string) bool) error {
+	isMisread := func(value string) bool {
+		return value != "" && slices.ContainsFunc(dotenvParsers, func(p dotenvParser) bool { return p.misreads(value, shellQuote(value)) })
+	}
+	// A library that misses the end of one value takes the quoted text of a later one for settings.
+	losesTrack := namesWhere(variables, func(v string) bool {
+		return (shellQuote(v) != "'"+v+"'" || strings.Contains(v, "\n")) && isMisread(v)
+	}) != ""
+	limited := maps.Clone(variables)
+	maps.DeleteFunc(limited, func(name, _ string) bool { return !isLimited(name) })
+	names := namesWhere(limited, func(v string) bool { return isMisread(v) || referencePattern.MatchString(v) })
+	if names == "" && losesTrack {
+		names = namesWhere(limited, func(v string) bool { return strings.ContainsAny(v, "\n'\"") && strings.ContainsAny(v, "=:") })
+	}
+	if names == "" {
+		return nil
+	}
+	return fmt.Errorf(`values of a layer under -allow are unsafe in a .env file: %s; `+
+		`remove their quotes, \, $ and line breaks, or use variables or JSON`, truncate(names, 200))
+}
+
 // misreadNote warns about settings that a dotenv parser would misread.
 func misreadNote(variables map[string]string) string {
 	var notes []string

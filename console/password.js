@@ -20,10 +20,13 @@ export function mayBePassword(name, value) {
   value = value.trim()
   if (isSealed(value) || value === '(sealed)' || matches('publicKeys', value)) return false
   const words = wordsOf(name), isPublic = matches('identifierName', words) || matches('quantity', value) || matches('placeholder', value)
-  return isSuspectField(words, value) || !isPublic && matches('suspectValue', value) || hasField(value, isSuspectField) || looksLikePassword(name, value)
+  return isSuspectField(words, value) || !isPublic && (matches('suspectValue', value) || matches('randomValue', value)) ||
+    hasField(value, isSuspectField) || looksLikePassword(name, value)
 }
 
-const isPasswordField = (words, value) => matches('passwordName', words) && !matches('descriptiveName', words) &&
+const isRandomKey = (words, value) => matches('keyName', words) && !matches('lookupKeyName', words) && matches('randomValue', value)
+
+const isPasswordField = (words, value) => (matches('passwordName', words) || isRandomKey(words, value)) && !matches('descriptiveName', words) &&
   !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
 
 const isSuspectField = (words, value) => matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&

@@ -8,13 +8,25 @@
 export const passwordName = [
   /(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|(API|SECRET)_?KEY)S?(_|[0-9]|$)/,
   /_((DB|PG|SMTP|MAIL|ADMIN|ROOT|USER|KEY|STORE|REQUIRE)?(PASS|PWD|PW)|PSK|PASSCODE|PEPPER)(_|[0-9]|$)/,
-  /_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|HMAC|ENC|[A-Z]{0,4}CRYPT[A-Z]{0,5})_?KEYS?(_|[0-9]|$)/,
+  /_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|HMAC|JWT|ENC|[A-Z]{0,4}CRYPT[A-Z]{0,5})_?KEYS?(_|[0-9]|$)/,
   /_(SALT|(REDIS|BASIC|MASTER)_?AUTH|ERLANG_COOKIE)(_?V?[0-9]+)?$/,
+]
+
+// Names that hold a credential if the value looks random.
+export const keyName = [
+  /[A-Z0-9]_+KEYS?(_?V?[0-9]+)?$/,
+]
+
+// Names of keys that are public or that only identify something, however random they look.
+export const lookupKeyName = [
+  /_(PUB|PUBLISHABLE|ANON|SITE|HOST|PUSHER_APP|CACHE|PARTITION|ROUTING|IDEMPOTENCY|OBJECT|PROJECT)_KEY/,
 ]
 
 // Names that describe a credential instead of holding one.
 export const descriptiveName = [
   /_(PUBLIC|MAX|MIN)_|_PROXY_PASS$/,
+  // References to Kubernetes Secrets.
+  /_(PULL_SECRETS|EXISTING_SECRET)$/,
   /_(TTL|TIMEOUT|EXPIR[A-Z]*|LIFETIME|AGE|INTERVAL|SECOND|MINUTE|HOUR|DAY|MS)S?$/,
   /_(LENGTH|SIZE|LIMIT|COUNT|ITERATION|ROUND|COST|ATTEMPT|RATE|PORT)S?$/,
   /_(NAME|ID|ARN|REF|FILE|FILENAME|PATH|DIR|URL|URI|ENDPOINT|HOST|DOMAIN|REGION|SAME_?SITE)S?$/,
@@ -92,9 +104,10 @@ export const placeholder = [
   /^(\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|%s|\{\{.*\}\}|\{[A-Za-z_]*\}|<[^>]*>|\*+)$/s,
 ]
 
-// Values that turn something on or off.
+// Values that turn something on or off, or are empty.
 export const switchValue = [
   /^(|0|1|true|false|yes|no|on|off|enabled|disabled|null|nil|none|undefined)$/i,
+  /^(\[\s*\]|\{\s*\})$/,
 ]
 
 // Numbers and durations.
@@ -116,6 +129,14 @@ export const otherValue = [
   /^([A-Za-z]+ )+[Pp]assword\b|^Password( |$)/,
 ]
 
+// Text that looks randomly generated.
+export const randomValue = [
+  /[A-Za-z0-9]{12}[0-9]|[0-9][A-Za-z0-9]{12}/,
+  /[0-9][A-Za-z]+[0-9]+[A-Za-z]+[0-9]+[A-Za-z]/,
+  /([a-z]{1,2}[A-Z0-9]{1,4}){4}/,
+  /\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-/i,
+]
+
 // The remaining patterns only hide values in previews, where a false positive costs little.
 
 // Names that may belong to a credential.
@@ -131,11 +152,6 @@ export const suspectValue = [
   // User information in a URL or an address, and the password options of curl, mysql and others.
   /:\/\/[^\s"]{0,200}@|\b\w+[:\/][^\s@\/:]+@\w/,
   /\s(-u|--user)[ =]?["']?\w+:|\s-p[^\s0-9]|\s-[pa] [^\s\/]*[A-Za-z]/,
-  // Text that looks randomly generated.
-  /[A-Za-z0-9]{12}[0-9]|[0-9][A-Za-z0-9]{12}/,
-  /[0-9][A-Za-z]+[0-9]+[A-Za-z]+[0-9]+[A-Za-z]/,
-  /([a-z]{1,2}[A-Z0-9]{1,4}){4}/,
-  /\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-/i,
 ]
 
 // Names whose values are public, even if they look suspect or random.
