@@ -167,7 +167,7 @@ var commands = []subcommand{
 		name:    "set",
 		group:   groupChange,
 		summary: "Create or update settings in one revision",
-		usage:   []string{"NAMESPACE KEY=VALUE... [flags]", "NAMESPACE -secret KEY... [flags]", "NAMESPACE [flags] <FILE"},
+		usage:   []string{"NAMESPACE KEY=VALUE... [flags]", "NAMESPACE [KEY=VALUE...] -secret KEY... [flags]", "NAMESPACE [flags] <FILE"},
 		examples: []example{
 			{"set web GREETING=hello", "set a key, creating the namespace if needed"},
 			{"set web -secret DB_PASSWORD", "prompt for a value and encrypt it"},
