@@ -681,7 +681,7 @@ func TestConsoleModules(t *testing.T) {
 		t.Errorf("console.js lists %q, but the files are %q: %v", modules, files, err)
 	}
 	for i, name := range modules {
-		for _, from := range regexp.MustCompile(`(?m)(?:^import .* from | = lazy\()'./(.*)'\)?$`).FindAllStringSubmatch(text(t, "console/"+name), -1) {
+		for _, from := range regexp.MustCompile(`(?m)(?:^import [^']* from | = lazy\()'./(.*)'\)?$`).FindAllStringSubmatch(text(t, "console/"+name), -1) {
 			if !slices.Contains(modules[i+1:], from[1]) {
 				t.Errorf("%s imports %s, which is not listed after it", name, from[1])
 			}

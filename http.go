@@ -106,6 +106,7 @@ func (s *server) routes() []route {
 		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, noValues, "", "", s.deleteNamespace},
 		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, noValues, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, noValues, "limit cursor", "", s.listPrograms},
+		{"GET", "/api/v1/programs", "", reader, ownNamespaces, noValues, "state limit cursor", "", s.listPrograms},
 		{"GET", "/api/v1/namespaces/{ns}/readers", "", admin, oneNamespace, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/readers", "", admin, ownNamespaces, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},

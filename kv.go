@@ -390,12 +390,16 @@ func (s *server) listNamespaces(c *request) error {
 
 // listedNamespaceJSON returns a namespace as a list item. If it holds rules, the item also names the
 // namespaces that they cover, so that a client can find all rules without reading every namespace.
+// It also reports whether one of its keys is the list of recipients, which is not a setting.
 func (v *view) listedNamespaceJSON(n *namespace) []byte {
-	targets := strings.Fields(v.valueOrEmpty(n.Path, rulesKey))
-	if len(targets) == 0 {
-		return n.apiJSON()
+	item := slices.Clip(bytes.TrimSuffix(n.apiJSON(), []byte("}")))
+	if targets := strings.Fields(v.valueOrEmpty(n.Path, rulesKey)); len(targets) > 0 {
+		item = slices.Concat(item, []byte(`,"rulesFor":`), marshalInTx(targets))
 	}
-	return slices.Concat(bytes.TrimSuffix(n.apiJSON(), []byte("}")), []byte(`,"rulesFor":`), marshalInTx(targets), []byte("}"))
+	if v.entry(n.Path, recipientsKey) != nil {
+		item = append(item, `,"hasRecipients":true`...)
+	}
+	return append(item, '}')
 }
 
 // valueOrEmpty returns the value of a key, or "" if the key does not exist.

@@ -269,7 +269,7 @@ type peerConnKey struct{}
 //	/join       start replicating to the caller, if it is a member; see membership.handleJoin
 //	/keycount   the number of keys in the store
 //	/room       why a snapshot of the given size would not fit on the disk, or ""
-//	/programs   the programs that use a namespace and are connected to this node
+//	/programs   the programs on this node that use a namespace, or with /all any namespace
 //	/usage      the reads and uses of API keys that this node has served; see usageQuery
 func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs := http.NewServeMux()
@@ -279,6 +279,7 @@ func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	rpcs.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
 	rpcs.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
+	rpcs.HandleFunc("GET /programs/all", n.rpcHandler(n.programs.handleListRPC))
 	rpcs.HandleFunc("GET /usage", n.rpcHandler(n.usage.handleRPC))
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		// After a secret rotation, retire old connections between requests, so that they are not

@@ -108,11 +108,22 @@ func (s *server) registerProgram(c *request, ifNoneMatch *etagList) (release fun
 	return s.node.programs.register(c.ns, c.caller.principal, report, s.cfg.Limits.MaxStreamsPerKey), nil
 }
 
-// listPrograms lists the programs that run with a namespace on all nodes, oldest revision first.
+// A listedProgram is an item in the response of listPrograms.
+type listedProgram struct {
+	runningProgram
+	Namespace string `json:"namespace,omitzero"` // only in the list for all namespaces
+}
+
+// listPrograms lists the programs on all nodes, oldest revision first: those that run with the
+// namespace in the path, or else with any that the caller can read.
 func (s *server) listPrograms(c *request) error {
 	page, err := c.parsePage('p', 1000, 10000)
 	if err != nil {
 		return err
+	}
+	state := c.query.Get("state")
+	if c.query.Has("state") && !slices.Contains(programStates, state) {
+		return errBadRequest.errorf("state must be one of %s", strings.Join(programStates, ", "))
 	}
 	age, err := s.awaitFreshness(c)
 	if err != nil {
@@ -122,19 +133,23 @@ func (s *server) listPrograms(c *request) error {
 	c.untimed = true // an unreachable node delays the response
 	programs, unread := s.node.peers.collectPrograms(c.r.Context(), c.ns)
 	page.extras.UnreadNodes = unread
-	cursor := func(e programEntry) string { return fmt.Sprintf("%020d %s %s %s", e.Revision, e.Name, e.Actor, e.ID) }
+	programs = slices.DeleteFunc(programs, func(e programEntry) bool {
+		return state != "" && e.State != state || !c.caller.can(reader, cmp.Or(e.Namespace, c.ns))
+	})
+	cursor := func(e programEntry) string {
+		return fmt.Sprintf("%020d %s %s %s %s", e.Revision, e.Name, e.Actor, e.ID, e.Namespace)
+	}
 	slices.SortFunc(programs, func(a, b programEntry) int { return cmp.Compare(cursor(a), cursor(b)) })
 
 	return s.sendPage(c, age, page, func(v *view) error {
-		ns := v.namespace(c.ns)
-		if !ns.exists() && len(programs) == 0 {
+		if c.ns != "" && !v.namespace(c.ns).exists() && len(programs) == 0 {
 			return errNotFound.errorf(frozenNoNamespace, c.ns)
 		}
 		for _, e := range programs {
 			if cursor(e) < page.from {
 				continue
 			}
-			item, err := json.Marshal(runningProgram{e.programReport, e.Actor})
+			item, err := json.Marshal(listedProgram{runningProgram{e.programReport, e.Actor}, e.Namespace})
 			if err != nil || !page.add(cursor(e), item) {
 				return err
 			}
@@ -143,13 +158,18 @@ func (s *server) listPrograms(c *request) error {
 	})
 }
 
-// collectPrograms merges the reports for a namespace from all nodes. If a program has failed over
-// to another node, its latest report wins. unread lists the nodes that could not be queried.
+// collectPrograms merges the reports from all nodes for a namespace, or for all if ns is empty. If a
+// program has failed over to another node, its latest report wins. unread lists the nodes that could
+// not be queried.
 func (p *peerClient) collectPrograms(ctx context.Context, ns string) (programs []programEntry, unread []string) {
-	lists, unread := queryPeers[[]programEntry](ctx, p.node, "/programs?namespace="+url.QueryEscape(ns))
+	path := "/programs?namespace=" + url.QueryEscape(ns)
+	if ns == "" {
+		path = "/programs/all" // so that an older node fails instead of returning none
+	}
+	lists, unread := queryPeers[[]programEntry](ctx, p.node, path)
 	latest := map[programKey]programEntry{}
 	for _, e := range slices.Concat(append(lists, p.node.programs.list(ns))...) {
-		key := programKey{ns, e.Actor, e.ID}
+		key := programKey{e.Namespace, e.Actor, e.ID}
 		if other, ok := latest[key]; !ok || e.AgeMs < other.AgeMs {
 			latest[key] = e
 		}
@@ -173,8 +193,9 @@ type programKey struct{ ns, actor, id string }
 // A programEntry is the latest report of a program. Its JSON encoding is part of the peer protocol.
 type programEntry struct {
 	programReport
-	Actor       string `json:"actor"` // principal of the program's API key
-	AgeMs       int64  `json:"ageMs"` // time since receivedAt; set by list
+	Actor       string `json:"actor"`              // principal of the program's API key
+	AgeMs       int64  `json:"ageMs"`              // time since receivedAt; set by list
+	Namespace   string `json:"namespace,omitzero"` // set by list, if it covers all namespaces
 	receivedAt  time.Time
 	activePolls int
 }
@@ -253,14 +274,17 @@ func (r *programRegistry) evict(key programKey) {
 	}
 }
 
-// list returns the unexpired entries for a namespace.
+// list returns the unexpired entries for a namespace, or for all if ns is empty.
 func (r *programRegistry) list(ns string) []programEntry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	entries := []programEntry{}
 	for key, e := range r.entries {
-		if key.ns == ns && !e.expired() {
+		if (ns == "" || key.ns == ns) && !e.expired() {
 			entry := *e
+			if ns == "" {
+				entry.Namespace = key.ns
+			}
 			entry.AgeMs = time.Since(e.receivedAt).Milliseconds()
 			entries = append(entries, entry)
 		}

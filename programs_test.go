@@ -102,6 +102,32 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
+// TestAllPrograms checks that the list for all namespaces covers other nodes, filters by state, and
+// omits the namespaces that the caller cannot read.
+func TestAllPrograms(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	reports := [][2]string{{"all-programs-a", stateFailed}, {"all-programs-b", stateFailed},
+		{"all-programs-c", stateRunning}, {"all-programs.hidden", stateFailed}}
+	for _, r := range reports {
+		c.nodes[0].put(t, r[0], "k", "v")
+	}
+	key := c.putAPIKey("all-programs", `{"role":"reader","namespaces":["all-programs-*"]}`)
+	eventually(t, waitTimeout, func() error {
+		for _, r := range reports { // one application with several layers
+			report := programReport{ID: "one", Name: "api", State: r[1], Seen: 1}
+			mustDo(t, "GET", c.nodes[0].url+"/api/v1/config/"+r[0]+"?wait=1ms", adminKey, "", "Confman-Running", report.header())
+		}
+		resp := mustDo(t, "GET", c.nodes[1].url+"/api/v1/programs?state=failed", key, "")
+		var page struct{ Items []listedProgram }
+		err := json.Unmarshal(resp.body, &page)
+		if err != nil || len(page.Items) != 2 || page.Items[0].Namespace != reports[0][0] || page.Items[1].Namespace != reports[1][0] {
+			return fmt.Errorf("got %v, want the failures in the two readable namespaces", resp)
+		}
+		return nil
+	})
+}
+
 // TestProgramsExpire checks that a program stays listed while its long poll is open and for 15s
 // after its last report, and that the entries of one actor are limited.
 func TestProgramsExpire(t *testing.T) {
