@@ -117,8 +117,9 @@ func (c *diffCmd) fetchMerged(ctx context.Context, refs references) (map[string]
 	return values, err
 }
 
-// mergedVariables returns by variable name the settings that remain when the layers are merged as for a
-// file, with secrets still encrypted. Where keys share a name, the later layer wins, as among variables.
+// mergedVariables returns by variable name the settings that remain when the layers are merged as
+// for a file, with secrets still encrypted. Where keys share a name, the later layer wins, as among
+// variables.
 func (ls layers) mergedVariables() (variables map[string]typedValue, notes []string, err error) {
 	ls = slices.Clone(ls)
 	for i := range ls {
@@ -273,8 +274,8 @@ func (r settingRow) compare() (same, known bool) {
 	return known && len(plaintexts) == 1, known || len(plaintexts) > 1
 }
 
-// addTypes names the type in each cell whose value looks like one of another type, and reports whether
-// there is any.
+// addTypes names the type in each cell whose value looks like one of another type, and reports
+// whether there is any.
 func (r settingRow) addTypes(cells []string, types []*string) (added bool) {
 	for i, value := range r.values {
 		for j, other := range r.values {

@@ -397,8 +397,8 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 	return printEnvFile(out, variables, c.plain, !c.plain && !c.hide)
 }
 
-// printEnvFile prints variables as a .env file, and unless out is a terminal, the warnings about it.
-// isParsed reports whether a dotenv library may read the file.
+// printEnvFile prints variables as a .env file, and unless out is a terminal, the warnings about
+// it. isParsed reports whether a dotenv library may read the file.
 func printEnvFile(out *os.File, variables map[string]string, plain, isParsed bool) error {
 	text, err := formatEnvFile(variables, plain)
 	if err != nil && namesWhere(variables, isEncrypted) != "" {

@@ -143,9 +143,9 @@ func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, curren
 	return file, describeProblem(err)
 }
 
-// offerReplacement asks whether to replace the secrets that differ from the file, which would otherwise
-// pair a new user name with an old password. It adds them to the selection if the user agrees. If it
-// cannot prompt, it prints a warning.
+// offerReplacement asks whether to replace the secrets that differ from the file, which would
+// otherwise pair a new user name with an old password. It adds them to the selection if the user
+// agrees. If it cannot prompt, it prints a warning.
 func (c *importCmd) offerReplacement(values, stored map[string]typedValue, selected secretSelection) (secretSelection, error) {
 	var keys []string
 	verb := "has"
@@ -297,8 +297,8 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	return err
 }
 
-// loadLayers fetches the namespaces and sets their keys. Unless secrets are hidden, it decrypts them as
-// far as possible.
+// loadLayers fetches the namespaces and sets their keys. Unless secrets are hidden, it decrypts
+// them as far as possible.
 func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
 	c.delivery = delivery{files: []managedFile{{format: formatJSON}}, filesOnly: true} // any key, under no variable name
 	ls, err := c.fetchLayers(ctx, c.refs)

@@ -244,10 +244,16 @@ func excludeExisting(w *writeRequest, keys []string, target namespaceData) {
 
 // copy previews and performs a copy whose source is pinned to a revision.
 func (c *copyCmd) copy(ctx context.Context, w writeRequest, target namespaceData) error {
+	w.replaceEmpty = true
 	preview, err := c.preview(ctx, w)
+	if errors.Is(err, errBadRequest) { // the previous release lacks that option
+		w.replaceEmpty = false
+		preview, err = c.preview(ctx, w)
+	}
 	if err != nil {
 		return err
 	}
+	preview.Items = slices.DeleteFunc(preview.Items, func(d difference) bool { return d.To == nil }) // empty parents
 	verbatim, err := c.verbatimCopies(ctx, w, target.entries)
 	if err != nil {
 		return err

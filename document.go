@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"math/bits"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -112,8 +113,8 @@ var (
 		maxDocumentNodes, maxDocumentBytes)
 )
 
-// countBytes returns how many bytes of text are among chars. Applied to the punctuation of a format,
-// it bounds the number of values without parsing.
+// countBytes returns how many bytes of text are among chars. Applied to the punctuation of a
+// format, it bounds the number of values without parsing.
 func countBytes[T string | []byte](text T, chars string) (n int) {
 	var counts [256]int
 	for i := range len(text) {
@@ -172,8 +173,9 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 	return values, notes, err
 }
 
-// parseDocumentAsWritten is like parseDocument. For each key that holds a number in another notation, it
-// also returns the value with the original text as a string, which is what a secret needs.
+// parseDocumentAsWritten is like parseDocument. For each key that holds a number in another
+// notation, it also returns the value with the original text as a string, which is what a secret
+// needs.
 func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWritten map[string]typedValue, notes []string, err error) {
 	var diags diagnostics
 	text, err := decodeText(b, f == formatProperties, &diags)
@@ -229,7 +231,8 @@ func numberNode(text, written string, note func(string)) docNode {
 	return docNode{kind: kindNumber, text: text, written: written}
 }
 
-// restoreWritten turns the numbers whose text has changed into strings, and reports whether there were any.
+// restoreWritten turns the numbers whose text has changed into strings, and reports whether there
+// were any.
 func (n *docNode) restoreWritten() (found bool) {
 	if found = n.written != ""; found {
 		n.kind, n.text = kindString, n.written
@@ -399,8 +402,8 @@ func keyAncestors(key string) iter.Seq[string] {
 	}
 }
 
-// deleteEmptyParents adds a delete for each empty ancestor of a key that changes sets, and a note that
-// names them. stored returns the current value of a key, or the zero value.
+// deleteEmptyParents adds a delete for each empty ancestor of a key that changes sets, and a note
+// that names them. stored returns the current value of a key, or the zero value.
 func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_ []change, notes []string) {
 	seen, deleted := map[string]bool{}, []string(nil)
 	for _, ch := range changes {
@@ -420,7 +423,8 @@ func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_
 	return changes, notes
 }
 
-// sectionAdvice lists the keys below a name that is not a key itself, or returns "" if there are none.
+// sectionAdvice lists the keys below a name that is not a key itself, or returns "" if there are
+// none.
 func sectionAdvice(name string, keys iter.Seq[string]) string {
 	prefix := strings.TrimSuffix(settingID(name), "/") + "/"
 	below := slices.DeleteFunc(slices.Sorted(keys), func(key string) bool { return !strings.HasPrefix(settingID(key), prefix) })
@@ -521,9 +525,13 @@ func (w *docWriter) write(parts ...string) {
 		if len(w.b)+len(part) > w.limit {
 			w.fail(errDocumentTooLarge)
 		}
-		if w.err == nil {
-			w.b = append(w.b, part...)
+		if w.err != nil {
+			return
 		}
+		if size := len(w.b) + len(part); size > cap(w.b) { // append would leave four times the size as garbage
+			w.b = append(make([]byte, 0, min(1<<bits.Len(uint(size)), w.limit)), w.b...)
+		}
+		w.b = append(w.b, part...)
 	}
 }
 

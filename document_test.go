@@ -4,14 +4,18 @@
 package main
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 	"unicode/utf16"
 	"unicode/utf8"
 
@@ -397,6 +401,49 @@ func TestTooManyValues(t *testing.T) {
 	wide := `a json {"` + strings.Repeat("n", 150_000) + `":[` + strings.Repeat("1,", 75_000) + "1]}"
 	if _, err := dotnetEnv(typedValues(wide)); err == nil || !strings.Contains(err.Error(), "exceeds the system limit") {
 		t.Errorf("variables with 11 GB of names: got %v", err)
+	}
+}
+
+// TestDocumentGate checks that only large documents wait for a turn, and that they end it.
+func TestDocumentGate(t *testing.T) {
+	t.Parallel()
+	large := "[" + strings.Repeat("1,", smallDocument.nodes) + "1]"
+	w := newTestStore(t, t.TempDir())
+	array := setCommand("large", "a", large)
+	array.Changes[0].Type = "json"
+	w.apply(array, setCommand("small", "a", "1"))
+	s := newReadOnlyServer(w)
+	export := func(ctx context.Context, ns string) *httpResponse {
+		return serveGetContext(t, s, ctx, "/api/v1/config/"+ns+"?stale&format=yaml")
+	}
+	admit := func(start time.Time, format, body string) (release func(), err error) {
+		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PATCH", "/", nil))
+		c.route, c.rawBody = &route{method: "PATCH", pattern: "/api/v1/config/{ns}"}, []byte(body)
+		c.query, c.start = url.Values{"format": {format}}, start
+		return c.admitBody()
+	}
+
+	if resp := export(t.Context(), "large"); strings.Count(string(resp.body), "- 1\n") != smallDocument.nodes+1 {
+		t.Errorf("a large export: got %.100v", resp)
+	}
+	release, err := admit(time.Now(), "json", large)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer release()
+	for body, want := range map[string]error{"a: 1": nil, "a: &a 1": errDocumentsBusy, large: errDocumentsBusy} {
+		if _, err := admit(time.Now().Add(50*time.Millisecond-s.cfg.requestTimeout()), "yaml", body); err != want {
+			t.Errorf("importing %.20q during another's turn: got %v, want %v", body, err, want)
+		}
+	}
+	if resp := export(t.Context(), "small"); resp.status != 200 {
+		t.Errorf("a small export during another's turn: got %v", resp)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	rec := httptest.NewRecorder()
+	if s.ServeHTTP(rec, newAdminRequest(ctx, "/api/v1/config/large?stale&format=yaml")); rec.Code == 200 {
+		t.Error("a large export did not wait for its turn")
 	}
 }
 

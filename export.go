@@ -1,5 +1,6 @@
 // This file serves a whole namespace as one file: ?raw, ?map and ?format. A document takes far more
-// memory than its text, so this file also bounds how many large ones a node renders or parses at a time.
+// memory than its text, so this file also bounds how many large ones a node renders or parses at a
+// time.
 
 package main
 
@@ -81,7 +82,7 @@ type documentGate struct {
 }
 
 func newDocumentGate() documentGate {
-	return documentGate{semaphore.NewWeighted(1), semaphore.NewWeighted(2 * maxDocumentBytes)}
+	return documentGate{semaphore.NewWeighted(1), semaphore.NewWeighted(maxDocumentBytes * 3 / 2)}
 }
 
 // smallDocument is what a request may parse or render without a turn: about 10 MB of memory.
@@ -89,8 +90,8 @@ var smallDocument = renderLimit{nodes: 25_000, bytes: 1 << 20}
 
 var errDocumentsBusy = errUnavailable.errorf("this node is busy with other large imports or exports; try again")
 
-// admitBody waits for a turn if the request writes many keys or values. The turn ends with release, or
-// when the response starts, because the client may receive it slowly.
+// admitBody waits for a turn if the request writes many keys or values. The turn ends with release,
+// or when the response starts, because the client may receive it slowly.
 func (c *request) admitBody() (release func(), err error) {
 	isBulk := c.route.method != http.MethodGet && (c.route.pattern == "/api/v1/config/{ns}" || c.route.pattern == batchPath)
 	mayHaveAliases := strings.HasPrefix(strings.ToLower(c.query.Get("format")), "y") && bytes.ContainsRune(c.rawBody, '&')
@@ -106,8 +107,9 @@ func (c *request) admitBody() (release func(), err error) {
 	return c.beforeSend, nil
 }
 
-// sendRendered responds with the requested namespace as a file. If that turns out to be large, it starts
-// again after waiting for a turn, so that it holds nothing while it waits and sends nothing stale.
+// sendRendered responds with the requested namespace as a file. If that turns out to be large, it
+// starts again after waiting for a turn, so that it holds nothing while it waits and sends nothing
+// stale.
 func (s *server) sendRendered(c *request, format fileFormat, render func(map[string]typedValue, renderLimit) ([]byte, error)) error {
 	attempt := func(maxBytes int, limit renderLimit) ([]byte, error) {
 		values, err := s.readValues(c, maxBytes)

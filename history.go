@@ -392,8 +392,8 @@ func (e *eventRecord) priorValue() (prior priorValue) {
 }
 
 // copyFrom copies keys into a namespace from the reference in ?from: the keys named by ?key, or all
-// of them. PUT also deletes keys that the source lacks. With PATCH, the body may override individual
-// values.
+// of them. PUT also deletes keys that the source lacks. With PATCH, the body may override
+// individual values.
 func (s *server) copyFrom(c *request) error {
 	prune := c.r.Method == http.MethodPut
 	source, err := c.refParam("from")
@@ -459,8 +459,8 @@ func (s *server) copyFrom(c *request) error {
 	})
 }
 
-// withoutEmptyParents keeps the changes of a copy from leaving an empty key above others, which no file
-// can hold. It deletes such a key in ns, and does not copy one above keys that ns has.
+// withoutEmptyParents keeps the changes of a copy from leaving an empty key above others, which no
+// file can hold. It deletes such a key in ns, and does not copy one above keys that ns has.
 func (v *view) withoutEmptyParents(ns string, changes []change, extras *responseExtras) []change {
 	changes = slices.DeleteFunc(changes, func(ch change) bool {
 		return ch.Value != nil && typedValue{*ch.Value, ch.Type}.isEmptyParent() && v.entry(ns, ch.Key) == nil &&
@@ -549,7 +549,8 @@ func (v *view) copyChanges(from, to nsRevision, keys []string, start string, pru
 }
 
 // overrideChanges returns a change for each override that has a value, and the overrides whose keys
-// the source lacks. A value takes the source's type if it is valid for it, and is a string otherwise.
+// the source lacks. A value takes the source's type if it is valid for it, and is a string
+// otherwise.
 func (c *request) overrideChanges(v *view, source nsRevision, overrides map[string]*string) (changes []change, unknown []string, _ error) {
 	for _, key := range slices.Sorted(maps.Keys(overrides)) {
 		value := overrides[key]

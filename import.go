@@ -65,8 +65,8 @@ type parsedFile struct {
 	ignoreCase bool                  // in the spellings of a key; see isDotnetFile
 	literal    bool                  // no key refers to another spelling, because the client has chosen its secrets by key
 
-	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites secrets
-	// and recipients, displaces no other keys, and can delete some.
+	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites
+	// secrets and recipients, displaces no other keys, and can delete some.
 	verbatim bool
 	deletes  []string // sorted
 	isProbe  bool     // see request.isProbe
@@ -130,8 +130,9 @@ func (flat importFile) parsed() (parsedFile, error) {
 	return f, nil
 }
 
-// resolveNames returns the key that each name in the file refers to, and a note about those that are
-// spelled differently. In a .env file, the variable name of a stored key also refers to that key.
+// resolveNames returns the key that each name in the file refers to, and a note about those that
+// are spelled differently. In a .env file, the variable name of a stored key also refers to that
+// key.
 func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]string, notes []string, err error) {
 	var variables keySet
 	if f.format == formatEnv {
@@ -169,8 +170,8 @@ func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]
 	return keys, notes, err
 }
 
-// resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type if the
-// file gives none.
+// resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type
+// if the file gives none.
 func (f parsedFile) resolve(stored map[string]typedValue) (out parsedFile, err error) {
 	out = f
 	if out.keys, out.notes, err = f.resolveNames(stored); err != nil {

@@ -17,6 +17,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -682,6 +683,10 @@ func TestDocumentMemory(t *testing.T) {
 				})
 			}
 			wg.Wait()
+			served := slices.DeleteFunc(slices.Clone(statuses), func(status int) bool { return status == 503 })
+			if len(served) == 0 || slices.ContainsFunc(served, func(status int) bool { return !slices.Contains([]int{200, 400, 413}, status) }) {
+				t.Errorf("got statuses %v; want a result, or a 503 for those that waited too long", statuses)
+			}
 
 			status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
 			_, field, _ := strings.Cut(string(status), "VmHWM:")

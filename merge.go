@@ -1,5 +1,5 @@
-// This file defines when two keys name the same setting, and merges the layers of a document by that
-// identity. Variables merge by name instead; see variables.go.
+// This file defines when two keys name the same setting, and merges the layers of a document by
+// that identity. Variables merge by name instead; see variables.go.
 
 package main
 
@@ -20,8 +20,8 @@ import (
 
 var settingSeparators = strings.NewReplacer(".", "/", ":", "/")
 
-// settingID returns the same string for keys that name the same setting. Spring reads a/b and a.b as
-// one property, and .NET a/b and a:b.
+// settingID returns the same string for keys that name the same setting. Spring reads a/b and a.b
+// as one property, and .NET a/b and a:b.
 func settingID(key string) string { return settingSeparators.Replace(key) }
 
 // isDotnetFile reports whether .NET reads a file, and so ignores the letter case of its keys.
@@ -39,8 +39,8 @@ func groupKeys[V any](values map[string]V, id func(string) string) map[string][]
 	return groups
 }
 
-// respell returns, for each key of over that base spells differently, the key of base. An exact match
-// comes first. It is a conflict if a key could mean two, or two keys could mean one.
+// respell returns, for each key of over that base spells differently, the key of base. An exact
+// match comes first. It is a conflict if a key could mean two, or two keys could mean one.
 func respell[V any](base, over map[string]V, id func(string) string) (map[string]string, error) {
 	spellings, claimed, candidates := map[string]string{}, map[string]string{}, groupKeys(base, id)
 	for _, key := range slices.Sorted(maps.Keys(over)) {
@@ -75,8 +75,8 @@ type layerValue struct {
 	order    []int  // sorts the fields of an object as they were written
 }
 
-// A merger merges layers. While it does, a field of an object that is stored whole can be a key of its
-// own, even if its name is invalid; result joins such fields again.
+// A merger merges layers. While it does, a field of an object that is stored whole can be a key of
+// its own, even if its name is invalid; result joins such fields again.
 type merger struct {
 	ignoreCase bool
 	values     map[string]layerValue // by the spelling of the earliest layer
@@ -95,8 +95,8 @@ var wordSeparators = strings.NewReplacer("-", "", "_", "")
 // looseID is the same for keys that some frameworks treat as one, and others do not.
 func looseID(key string) string { return wordSeparators.Replace(strings.ToLower(settingID(key))) }
 
-// add merges the next layer, which it consumes. The layer may change or remove only the earlier keys
-// that allows accepts.
+// add merges the next layer, which it consumes. The layer may change or remove only the earlier
+// keys that allows accepts.
 func (m *merger) add(ns string, over map[string]layerValue, allows func(key string) bool) error {
 	warn := func(format string, args ...any) { m.notes = append(m.notes, ns+": "+fmt.Sprintf(format, args...)) }
 	groups := groupKeys(over, m.id)
@@ -165,12 +165,13 @@ func (m *merger) parentIDs(values map[string]layerValue) map[string]bool {
 	return parents
 }
 
-// parentKeys returns the ancestors of all keys, each with its first descendant.
-func parentKeys[V any](values map[string]V) map[string]string {
+// parentKeys returns the first descendant of each ancestor of the keys, by the ID of that ancestor.
+// Unlike parentIDs, it takes only a slash to make a parent.
+func (m *merger) parentKeys(values map[string]layerValue) map[string]string {
 	parents := map[string]string{}
 	for key := range values {
 		for parent := range keyAncestors(key) {
-			parents[parent] = min(key, cmp.Or(parents[parent], key))
+			parents[m.id(parent)] = min(key, cmp.Or(parents[m.id(parent)], key))
 		}
 	}
 	return parents
@@ -182,23 +183,24 @@ var (
 	unescapeField = strings.NewReplacer("\x01\x01", "\x01", "\x01\x02", "/")
 )
 
-// openObjects replaces objects in values by their fields where the other layer has something to merge
-// them with, and reports whether it did. An object that was set as one value, and so could have been
-// keys, is not merged with another such value.
+// openObjects replaces objects in values by their fields where the other layer has something to
+// merge them with, and reports whether it did. An object that was set as one value, and so could
+// have been keys, is not merged with another such value.
 func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) {
 	parents, rivals := m.parentIDs(other), groupKeys(other, m.id)
-	ownParents, otherParents := parentKeys(values), parentKeys(other)
+	ownParents, otherParents := m.parentKeys(values), m.parentKeys(other)
 	for key, v := range maps.Clone(values) {
-		if v.Type == "string" && otherParents[key] != "" && v.layer > other[otherParents[key]].layer {
+		id := m.id(key)
+		if v.Type == "string" && otherParents[id] != "" && v.layer > other[otherParents[id]].layer {
 			v.takeType(typedValue{"{}", "json"})
 		}
-		overlaps := parents[m.id(key)] || rivals[m.id(key)] != nil
-		if !overlaps || v.jsonKind() != '{' || ownParents[key] != "" || len(key) > maxKeyBytes {
+		overlaps := parents[id] || rivals[id] != nil
+		if !overlaps || v.jsonKind() != '{' || ownParents[id] != "" || len(key) > maxKeyBytes {
 			continue
 		}
 		reader := jsonReader{stored: true, room: maxDocumentNodes}
 		n, err := reader.valueNode(v.typedValue, 1)
-		if err != nil || len(n.children) == 0 || !parents[m.id(key)] && !v.isField && n.hasValidNames(key) {
+		if err != nil || len(n.children) == 0 || !parents[id] && !v.isField && n.hasValidNames(key) {
 			values[key] = v
 			continue
 		}
@@ -213,15 +215,15 @@ func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) 
 	return opened
 }
 
-// removeRelatives removes the ancestors and descendants of the keys of over. It returns the key that
-// replaces each.
+// removeRelatives removes the ancestors and descendants of the keys of over. It returns the key
+// that replaces each.
 func (m *merger) removeRelatives(over map[string]layerValue) map[string]string {
-	replacedBy, parents := map[string]string{}, parentKeys(over)
+	replacedBy, parents, byID := map[string]string{}, m.parentKeys(over), groupKeys(over, m.id)
 	for key := range m.values {
-		by := parents[key]
+		by := parents[m.id(key)]
 		for parent := range keyAncestors(key) {
-			if _, ok := over[parent]; ok {
-				by = parent
+			if keys := byID[m.id(parent)]; keys != nil {
+				by = keys[0]
 			}
 		}
 		if by != "" {
@@ -245,8 +247,8 @@ func listIndexes(id string) iter.Seq2[string, int] {
 	}
 }
 
-// removeLists removes the lists that over replaces. A list is one value, or keys whose indexes count
-// from 0. It returns the key that replaces each removed one, or "" if that is a list too.
+// removeLists removes the lists that over replaces. A list is one value, or keys whose indexes
+// count from 0. It returns the key that replaces each removed one, or "" if that is a list too.
 func (m *merger) removeLists(over map[string]layerValue) map[string]string {
 	indexes := map[string][]int{} // by list
 	for key := range m.values {
@@ -294,8 +296,8 @@ func (m *merger) removeLists(over map[string]layerValue) map[string]string {
 	return replacedBy
 }
 
-// takeType gives a string the type of the value that it overrides, because "confman set" cannot know
-// that type. If the text would not survive the conversion, it returns the type instead.
+// takeType gives a string the type of the value that it overrides, because "confman set" cannot
+// know that type. If the text would not survive the conversion, it returns the type instead.
 func (v *layerValue) takeType(old typedValue) (lost string) {
 	old.Type = old.plainType()
 	hasType := typeRequirements[old.Type] != "" || old.Type == "datetime"
@@ -320,8 +322,8 @@ func (v *layerValue) takeType(old typedValue) (lost string) {
 	return ""
 }
 
-// result returns the merged keys. As in an import, an object with a name that cannot be part of a key
-// is one value, whose origin is the last layer that contributes to it.
+// result returns the merged keys. As in an import, an object with a name that cannot be part of a
+// key is one value, whose origin is the last layer that contributes to it.
 func (m *merger) result() (map[string]layerValue, error) {
 	objects := map[string][]string{} // the keys below each such object
 	for key := range m.values {

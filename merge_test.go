@@ -66,6 +66,8 @@ func TestMergeLayers(t *testing.T) {
 		// Parents.
 		{layers: "db/host = h; x.y = 1 | db json {}; x json { }; new json {}", want: "db/host = h; x.y = 1; new json {}"},
 		{layers: "db/host = h; db/port = 1 | db json null", want: "db json null", phrase: "db removes db/host, db/port"},
+		{layers: "a/b/c = 1 | a.b json null", want: "a.b json null", phrase: "a.b removes a/b/c"},
+		{layers: "Db/Host = 1 | db json null", want: "db json null", phrase: "db removes Db/Host", file: "appsettings.json"},
 		{layers: "a json {}; b json null | a/x = 1; b/x = 2", want: "a/x = 1; b/x = 2"},
 		{layers: "cache bool false | cache/ttl/s = 5", want: "cache/ttl/s = 5", phrase: "removes cache"},
 

@@ -4,8 +4,8 @@
 package main
 
 import (
-	"crypto/sha256"
 	"fmt"
+	"hash/maphash"
 	"regexp"
 	"slices"
 	"strconv"
@@ -211,21 +211,21 @@ func (n docNode) walkProperties(path []string, yield func(path []string, text st
 
 // writeProperties writes a line for each property.
 func (w *docWriter) writeProperties(root docNode) {
-	seen := map[[16]byte]bool{} // digests, because the names can be as large as the whole output
+	seen, seed := map[uint64]bool{}, maphash.MakeSeed() // hashes, because the names can be as large as the whole output
 	root.walkProperties(nil, func(path []string, text string) bool {
 		name := propertyName(path)
-		sum := sha256.Sum256([]byte(name))
-		digest := [16]byte(sum[:])
-		if seen[digest] {
+		hash := maphash.String(seed, name)
+		if seen[hash] {
+			path := slices.Clone(path)
 			root.walkProperties(nil, func(first []string, _ string) bool {
-				if propertyName(first) == name {
+				if propertyName(first) == name && !slices.Equal(first, path) {
 					w.fail(errConflict.quotef("%s and %s are both the property %q; delete or rename one of them",
 						describePath(first), describePath(path), truncate(name, 100)))
 				}
 				return w.err == nil
 			})
 		}
-		seen[digest] = true
+		seen[hash] = true
 		w.write(escapeProperty(name, true), "=", escapeProperty(text, false), "\n")
 		return w.err == nil
 	})

@@ -581,8 +581,8 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 	}
 }
 
-// matches reports whether every word of the query is in lowercase text, or in any spelling of a key,
-// including its variable name.
+// matches reports whether every word of the query is in lowercase text, or in any spelling of a
+// key, including its variable name.
 func (s *search) matches(text, prefix, key string) bool {
 	for _, word := range s.words {
 		if strings.Contains(text, word) {

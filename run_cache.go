@@ -199,7 +199,8 @@ func (l layer) decrypt() layer {
 	return l
 }
 
-// tryDecrypt returns the plaintext of a secret that the user can decrypt, and any other value as it is.
+// tryDecrypt returns the plaintext of a secret that the user can decrypt, and any other value as it
+// is.
 func tryDecrypt(v typedValue) typedValue {
 	if isEncrypted(v.Value) {
 		if plaintext, typ, err := decryptWithType(v.Value); err == nil {

@@ -240,7 +240,8 @@ func walkDotnet(values map[string]typedValue, visit func(key, name, text string)
 	return nil
 }
 
-// dotnetEnv converts settings to the variables of .NET's configuration, which has __ between levels.
+// dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
+// levels.
 func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 	env, keyByName, size := map[string]string{}, map[string]string{}, 0
 	return env, walkDotnet(values, func(key, name, text string) error {
@@ -261,8 +262,8 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 	})
 }
 
-// render returns the contents of a file that holds all settings by key. It refuses one that .NET would
-// reject, because a running application then loses every setting in it.
+// render returns the contents of a file that holds all settings by key. It refuses one that .NET
+// would reject, because a running application then loses every setting in it.
 func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 	b, err := renderDocument(f.format, values)
 	if err != nil {

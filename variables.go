@@ -1,5 +1,6 @@
-// This file turns keys into environment variables, and writes those as NAME=VALUE lines. Every command
-// and route that does either comes through here; a naming holds what they do differently on purpose.
+// This file turns keys into environment variables, and writes those as NAME=VALUE lines. Every
+// command and route that does either comes through here; a naming holds what they do differently on
+// purpose.
 
 package main
 
@@ -127,20 +128,20 @@ func (x *envNameIndex) after(existing map[string]bool, changes []change) *envNam
 type naming struct {
 	own bool // a key that is a valid name also appears as it is spelled
 
-	// The variables are written back, as by "confman edit", and not loaded. No key is left out for its
-	// name, because the write would delete it.
+	// The variables are written back, as by "confman edit", and not loaded. No key is left out for
+	// its name, because the write would delete it.
 	roundTrip bool
 
-	// A key that is a valid name appears only as it is spelled, as it did in the imported file. No key
-	// may hide another.
+	// A key that is a valid name appears only as it is spelled, as it did in the imported file. No
+	// key may hide another.
 	exported bool
 }
 
 // exportNaming is the naming of an exported .env file.
 var exportNaming = naming{roundTrip: true, exported: true}
 
-// names returns the key behind each variable, and notes about the keys that it leaves out. The index
-// holds the collisions.
+// names returns the key behind each variable, and notes about the keys that it leaves out. The
+// index holds the collisions.
 func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []string, index *envNameIndex) {
 	sorted := slices.Sorted(keys) // for stable messages
 	byName, index = map[string]string{}, newKeySet(slices.Values(sorted)).names
@@ -166,8 +167,8 @@ func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []
 	return byName, notes, index
 }
 
-// variables converts settings to variables. If keys collide on a name, it returns the other variables
-// and a 409.
+// variables converts settings to variables. If keys collide on a name, it returns the other
+// variables and a 409.
 func (n naming) variables(values map[string]typedValue) (variables map[string]string, notes []string, err error) {
 	keys, notes, index := n.names(maps.Keys(values))
 	variables = map[string]string{}
@@ -337,11 +338,12 @@ func misreadByViper(value, quoted string) bool {
 	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
 }
 
-// referencePattern matches what dotenv-expand and similar libraries expand, even inside single quotes.
+// referencePattern matches what dotenv-expand and similar libraries expand, even inside single
+// quotes.
 var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]`)
 
-// checkLimitedValues returns an error if a value from a layer under -allow could set or read another
-// variable when a library parses the .env file.
+// checkLimitedValues returns an error if a value from a layer under -allow could set or read
+// another variable when a library parses the .env file.
 func checkLimitedValues(variables map[string]string, isLimited func(name string) bool) error {
 	isMisread := func(value string) bool {
 		return value != "" && slices.ContainsFunc(dotenvParsers, func(p dotenvParser) bool { return p.misreads(value, shellQuote(value)) })

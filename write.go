@@ -148,8 +148,8 @@ func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
 	return res, err
 }
 
-// clashNotes warns about the keys that a command would leave unusable as variables, or in a document.
-// It is advice: a concurrent write can cause a clash that neither reports.
+// clashNotes warns about the keys that a command would leave unusable as variables, or in a
+// document. It is advice: a concurrent write can cause a clash that neither reports.
 func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 	if cmd.Changes == nil {
 		return notes, nil
@@ -190,8 +190,8 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 	})
 }
 
-// parentValues returns the keys that adding some makes both a value and a parent. isSet holds whether
-// each key that the same write changes will exist.
+// parentValues returns the keys that adding some makes both a value and a parent. isSet holds
+// whether each key that the same write changes will exist.
 func (v *view) parentValues(ns string, added []string, isSet map[string]bool) (parents []string) {
 	for _, key := range added {
 		for parent := range keyAncestors(key) {

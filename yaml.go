@@ -210,7 +210,7 @@ func (r *yamlReader) countExpansion(y *yaml.Node) error {
 		return nil
 	}
 	r.aliasNodes++
-	r.aliasBytes += len(y.Value)
+	r.aliasBytes += len(quoteString(y.Value)) - len(`""`) // as it is stored in an array
 	if r.aliasNodes > maxAliasNodes || r.aliasBytes > maxAliasBytes {
 		return errBadRequest.errorf("YAML aliases expand to more than %d values or %d bytes; use fewer aliases",
 			maxAliasNodes, maxAliasBytes)
@@ -411,7 +411,8 @@ func (w *docWriter) writeYAMLBlock(n docNode, first, indent string) {
 	}
 }
 
-// yamlFloat writes 1e5 as 1.0e+5, because YAML 1.1 reads an exponent only after a dot, and with a sign.
+// yamlFloat writes 1e5 as 1.0e+5, because YAML 1.1 reads an exponent only after a dot, and with a
+// sign.
 func yamlFloat(number string) string {
 	i := strings.IndexAny(number, "eE")
 	if i < 0 {
