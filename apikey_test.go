@@ -387,7 +387,7 @@ func TestAPIKeysInBackup(t *testing.T) {
 	rows := strings.Split(s.mustRun("key"), "\n")
 	normalize := func(row string) string { return strings.Join(strings.Fields(row), " ") }
 	if len(rows) != 5 || !strings.HasPrefix(normalize(rows[0]), "NAME ROLE NAMESPACES EXPIRES LAST USED") ||
-		normalize(rows[3]) != "ci reader web never not since its start" {
+		normalize(rows[3]) != "ci reader web never never" {
 		t.Errorf("unexpected output from confman key:\n%s", strings.Join(rows, "\n"))
 	}
 	backup := filepath.Join(t.TempDir(), "backup")

@@ -133,20 +133,27 @@ func (c *keyCmd) run(ctx context.Context, args []string) error {
 
 // listKeys prints the named API key, or all of them if name is empty.
 func (c *keyCmd) listKeys(ctx context.Context, name string) error {
-	keys, err := c.listAPIKeys(ctx)
+	keys, unread, err := c.listAPIKeyUse(ctx)
 	if err != nil {
 		return err
+	}
+	unused := "never"
+	if warnUnreadUsage(unread); unread != nil {
+		unused = "unknown"
+	} else if c.predatesReaders(ctx) {
+		warnf("the last use covers only one node since its start; upgrade every node")
+		unused = "unknown"
 	}
 	if c.json {
 		return printJSONLines(keys...)
 	}
-	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED ON THIS NODE")
+	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED")
 	var issuerRows string
 	for _, k := range keys {
 		if name != "" && k.Name != name {
 			continue
 		}
-		lastUsed := "not since its start"
+		lastUsed := unused
 		if k.LastUsed != nil {
 			lastUsed = *k.LastUsed
 		}

@@ -591,19 +591,23 @@ func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uin
 
 // listReaders lists who has read a namespace, or any if ns is empty. by selects principals.
 func (c *apiClient) listReaders(ctx context.Context, ns, by string) ([]readRecord, responseExtras, error) {
-	const allReaders = "/api/v1/readers"
-	req := newGetRequest(allReaders, "limit", "10000")
+	req := newGetRequest("/api/v1/readers", "limit", "10000")
 	if ns != "" {
 		req = newGetRequest(namespacePath(ns)+"/readers", "limit", "10000")
 	}
 	req.setParam("by", by)
 	reads, gaps, err := listMerged[readRecord](ctx, c, req, allowStale)
-	if isNotFound(err) { // either the namespace or the route
-		if _, probeErr := c.do(ctx, newGetRequest(allReaders, "limit", "1").withConsistency(allowStale)); isNotFound(probeErr) {
-			err = errOldServer
-		}
+	if isNotFound(err) && c.predatesReaders(ctx) {
+		err = errOldServer
 	}
 	return reads, gaps, err
+}
+
+// predatesReaders reports whether the server records no readers, and knows the last use of an API
+// key only on its own node.
+func (c *apiClient) predatesReaders(ctx context.Context) bool {
+	_, err := c.do(ctx, newGetRequest("/api/v1/readers", "apiKey", "-").withConsistency(allowStale))
+	return isNotFound(err)
 }
 
 // An auditQuery selects events of the audit log. Empty fields match everything.

@@ -759,7 +759,7 @@ func TestEmptyRoot(t *testing.T) {
 }
 
 // TestRollingUpgradeAndRollback checks that nodes of the previous release and of this one work
-// together, whichever of them is the leader.
+// together and accept the CLI's writes, whichever of them is the leader.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	previous := releaseBinary(t, previousRelease)
@@ -776,7 +776,10 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			n.start()
 			c.waitReady()
 			for _, through := range c.nodes {
-				through.put(t, "app", through.id, n.id+exe)
+				newShell(t, adminKey, through).mustRun("set", "app", through.id+"="+n.id+exe)
+				if got := through.get(t, "app", through.id).Value; got != n.id+exe {
+					t.Errorf("set through %s: got %q, want %q", through.id, got, n.id+exe)
+				}
 			}
 			c.converge()
 		}

@@ -215,12 +215,16 @@ func TestReaders(t *testing.T) {
 		newNodeProxy(t, c.nodes[0]).ServeHTTP(w, r)
 	}))
 	defer old.Close()
-	newShell(t, adminKey, &node{url: old.URL}).mustFail(1, "upgrade", "readers", "shop")
+	oldShell := newShell(t, adminKey, &node{url: old.URL})
+	oldShell.mustFail(1, "upgrade", "readers", "shop")
+	if _, out, _ := oldShell.run("", "key"); len(found(out, `(?m)^(Service) .* unknown$`)) != 1 {
+		t.Errorf("key printed %q for an older server, want an unknown last use", out)
+	}
 
 	// A node that is down is named, and one whose file is damaged starts and reports the loss.
 	damaged := c.nodes[2]
 	damaged.stop()
-	for _, args := range [][]string{{"readers", "shop"}} {
+	for _, args := range [][]string{{"readers", "shop"}, {"key"}} {
 		eventually(t, waitTimeout, func() error {
 			if code, _, stderr := s.run("", args...); code != 0 || !strings.Contains(stderr, "node3") {
 				return fmt.Errorf("%s: exit status %d, %q; want a warning about node3", args, code, stderr)
