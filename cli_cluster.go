@@ -48,7 +48,7 @@ func (c *statusCmd) run(ctx context.Context, _ []string) error {
 		return err
 	}
 	if !report.Quorum {
-		warnf(`the cluster has no quorum, so writes fail; "confman get -stale" can still read`)
+		warnf(`the cluster has no quorum, so writes fail; "confman get -stale" can read from a node that has kept its state`)
 	}
 	return exitStatus(1)
 }

@@ -109,7 +109,7 @@ func (s *server) awaitConsistency(c *request, level readLevel) (freshness, error
 
 // errStoreIncomplete rejects a read of a store that is still being filled; see incompleteMarker.
 var errStoreIncomplete = errStaleRead.errorf("this node started without its state, and has not caught up with a leader since; " +
-	`try again or use another node. If quorum is lost, stop this node and back it up with "confman -salvage FILE"`)
+	`try again or use another node. If quorum is lost, stop this node and back it up by adding "-salvage FILE" to its command line`)
 
 // viewFresh calls read in a view and then checks the staleness again, because the process may have
 // been paused in between. The check also overrides a 304, 404 or 412, which can be just as stale.
