@@ -343,9 +343,10 @@ const (
 
 // Codes of problems.
 const (
-	codeNoRecipients  stableCode = "no-recipients"   // there is nobody to encrypt to
-	codeKeyChanged    stableCode = "key-changed"     // a batchChange's IfRevision does not match
-	codeAPIKeyChanged stableCode = "api-key-changed" // If-Match does not match an API key's ETag
+	codeNoRecipients    stableCode = "no-recipients"    // there is nobody to encrypt to
+	codeWrongRecipients stableCode = "wrong-recipients" // a secret does not match the sharing rules
+	codeKeyChanged      stableCode = "key-changed"      // a batchChange's IfRevision does not match
+	codeAPIKeyChanged   stableCode = "api-key-changed"  // If-Match does not match an API key's ETag
 )
 
 // A codedNote describes one of the notes in a response for programs.

@@ -60,6 +60,8 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/programs", "1111 ++ ++ ++ ++", "/api/v1/programs", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}/readers", "1111 3+ 33 +3 +3", "/api/v1/namespaces/NS/readers", "", 200},
 	{"GET", "/api/v1/readers", "1111 3+ 33 ++ ++", "/api/v1/readers", "", 200},
+	{"GET", "/api/v1/namespaces/{ns}/recipients", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS/recipients", "", 200},
+	{"GET", "/api/v1/secrets", "1111 ++ ++ ++ ++", "/api/v1/secrets", "", 200},
 	{"GET", "/api/v1/audit/{ns}", "1111 ++ +3 +3 ++", "/api/v1/audit/NS", "", 200},
 	{"GET", "/api/v1/audit", "1111 ++ ++ ++ ++", "/api/v1/audit", "", 200},
 	{"POST", "/api/v1/batch/{ns}", "1111 3+ 33 +3 +3", "/api/v1/batch/NS?dry-run", `{"changes":{}}`, 200},

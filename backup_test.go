@@ -417,10 +417,17 @@ func TestReleasedFormat1(t *testing.T) { checkReleasedFormat(t, "testdata/releas
 // Rebuilding it replays the redactions, so the hashes also show that the op's effect is unchanged.
 func TestReleasedFormat3(t *testing.T) { checkReleasedFormat(t, "testdata/released/3.tar.gz") }
 
+// TestReleasedFormat4 opens data that has a sharing rule for web.
+func TestReleasedFormat4(t *testing.T) {
+	checkReleasedFormat(t, "testdata/released/4.tar.gz", func(t *testing.T, n *node) {
+		mustContain(t, string(n.request(t, "GET", "/api/v1/namespaces/web/recipients", "").body), `"managed":true`, `"name":"hosts"`)
+	})
+}
+
 // checkReleasedFormat checks that data can be opened, rebuilt from the log and restored from a
 // backup. The archive contains the data directory of a node, a backup of it, and the expected
 // output: the settings now and at revision 3, and the event hashes.
-func checkReleasedFormat(t *testing.T, archive string) {
+func checkReleasedFormat(t *testing.T, archive string, moreChecks ...func(*testing.T, *node)) {
 	t.Parallel()
 	for _, mode := range []string{"kept", "rebuilt", "restored"} {
 		t.Run(mode, func(t *testing.T) {
@@ -452,6 +459,9 @@ func checkReleasedFormat(t *testing.T, archive string) {
 			got += strings.Join(found(string(events), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
 			if got != expected {
 				t.Errorf("got\n%s\nwant\n%s", got, expected)
+			}
+			for _, check := range moreChecks {
+				check(t, n)
 			}
 		})
 	}

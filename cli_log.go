@@ -192,6 +192,9 @@ func (c *logCmd) printEvent(text jsontext.Value) (printed bool, err error) {
 	if e.Action == actionRedact {
 		effect = "past values redacted"
 	}
+	if before != nil && after != nil && isEncrypted(*before) && readLabel(*before).claimsSameValue(readLabel(*after)) {
+		effect = "re-encrypted (unverified)" // a writer can forge a label
+	}
 	_, err = fmt.Printf("%s@%d  %s%s  %s  %s  %s  %s\n", faint, e.Revision, when, reset, e.Actor, subject, effect, e.Comment)
 	return true, err
 }

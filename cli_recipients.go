@@ -15,9 +15,6 @@ import (
 	"time"
 )
 
-// An addressBook holds the entries of confman.names, by name.
-type addressBook map[string]entry
-
 // loadAddressBook returns the address book. It is empty if the API key cannot read it.
 func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
 	names, err := c.readNamespace(ctx, reference{ns: namesNamespace}, readOptions{level: linearizable, missingOK: true})
@@ -40,30 +37,6 @@ func (b addressBook) write(lists map[string][]string) writeRequest {
 	}
 	return w
 }
-
-func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
-
-// isReservedName reports whether a name would read as the user or as an abbreviated key.
-func isReservedName(name string) bool {
-	return strings.EqualFold(name, "you") || strings.HasPrefix(name, "...")
-}
-
-// isPersonalName reports whether an entry of confman.names may be shown as a public key's owner.
-func isPersonalName(name string) bool { return name != alwaysRecipient && !isReservedName(name) }
-
-// nameOf returns the name of a public key, or "" if it has none.
-func (b addressBook) nameOf(key string) string {
-	for _, name := range slices.Sorted(maps.Keys(b)) {
-		if isPersonalName(name) && slices.Contains(b.publicKeys(name), key) {
-			return name
-		}
-	}
-	return ""
-}
-
-const abbreviatedKeyLen = 8
-
-func abbreviateKey(key string) string { return "..." + key[max(0, len(key)-abbreviatedKeyLen):] }
 
 // A listHistory holds the changes to lists of public keys, newest first.
 type listHistory []event
@@ -557,7 +530,9 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 		}
 		recipients, err := parseRecipients(strings.Join(keys, " "))
 		if err == nil {
-			p.values[s.Key], err = encryptSecret(recipients, n.name, cmp.Or(s.label.typ, s.Type), plaintext)
+			l := s.label.reencrypted(n.name, withoutStrings(keys, withoutStrings(keys, recorded)))
+			l.typ = cmp.Or(l.typ, s.Type)
+			p.values[s.Key], err = encryptWithLabel(recipients, l, plaintext)
 		}
 		if err != nil {
 			delete(p.values, s.Key)

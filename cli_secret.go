@@ -592,13 +592,3 @@ func (c *resealCmd) confirmReseal(ctx context.Context, r roster, p reencryption)
 	}
 	return c.confirm("re-encrypt the secrets of " + p.name + " for these recipients?")
 }
-
-// uniqueStrings concatenates lists and keeps the first occurrence of each string.
-func uniqueStrings(lists ...[]string) (unique []string) {
-	for _, s := range slices.Concat(lists...) {
-		if !slices.Contains(unique, s) {
-			unique = append(unique, s)
-		}
-	}
-	return unique
-}

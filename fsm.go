@@ -96,6 +96,7 @@ const (
 	opRedact   opName = "redact"
 	opNote     opName = "note"
 	opBegin    opName = "begin"
+	opShare    opName = "share"
 )
 
 // ops describes every op.
@@ -124,6 +125,8 @@ var ops = map[opName]struct {
 	opGrant:  {format: 2, apply: (*batch).applyAPIKey},
 	opLogin:  {format: 2, apply: (*batch).applyAPIKey},
 	opRedact: {format: 3, apply: (*batch).applyRedact},
+	// It only raises the format, so that no binary that ignores sharing rules can lead again.
+	opShare: {format: 4, apply: (*batch).applyBegin},
 }
 
 // gatedOps returns the ops that some releases do not know, sorted by name.

@@ -486,6 +486,7 @@ func TestOpFormats(t *testing.T) {
 		1: "[begin delete describe drop keep key note patch revert set trim]",
 		2: "[grant login]",
 		3: "[redact]",
+		4: "[share]",
 	} {
 		if got := fmt.Sprint(byFormat[format]); got != want {
 			t.Errorf("format %d: got ops %s, want %s", format, got, want)

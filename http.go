@@ -106,12 +106,14 @@ func (s *server) routes() []route {
 		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, noValues, "", "", s.deleteNamespace},
 		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, noValues, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, noValues, "limit cursor", "", s.listPrograms},
+		{"GET", "/api/v1/namespaces/{ns}/recipients", "", reader, oneNamespace, noValues, "", "", s.getRecipients},
 		{"GET", "/api/v1/programs", "", reader, ownNamespaces, noValues, "state limit cursor", "", s.listPrograms},
 		{"GET", "/api/v1/namespaces/{ns}/readers", "", admin, oneNamespace, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/readers", "", admin, ownNamespaces, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
 		{"GET", "/api/v1/audit", "", reader, ownNamespaces, listedValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
 		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, noValues, "key dry-run", "", s.redactKey},
+		{"GET", "/api/v1/secrets", "", reader, ownNamespaces, noValues, "namespaces limit cursor", "", s.listSecrets},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, noValues, "limit cursor", "", s.listReverts},
 		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, noValues, "", "", s.cancelRevert},
 		{"GET", "/api/v1/whoami", "", reader, noNamespace, noValues, "", "", whoami},
@@ -162,6 +164,8 @@ type server struct {
 	// redacting keeps a redaction from committing between a copy's read and its write, which would
 	// store a value after it was redacted. The copy's condition covers only the target namespace.
 	redacting sync.RWMutex
+
+	sharingInDoubt atomic.Bool // a change to the sharing rules has timed out, and may still be applied
 
 	streams   watchLimiter  // counts open long polls and event streams
 	backups   chan struct{} // semaphore for backups in progress

@@ -37,7 +37,8 @@ import (
 // "deleted" holds tombstones, "trail" is the audit log, and "keys" holds API keys. A history is
 // seq[8] k[1] id[10]*k; see keyHistory. prev is the id of the previous event in the same namespace.
 // replaced is the entry that the event overwrote or deleted, without its namespace, key and value;
-// it is empty if the key did not exist. Format 3 adds redacted events; see redact.go.
+// it is empty if the key did not exist. Format 3 adds redacted events; see redact.go. Format 4
+// has the same layout, and means that sharing rules are enforced; see sharing.go.
 //
 // For example, after revision 258 creates the key db.url in the namespace billing:
 //
@@ -47,7 +48,7 @@ import (
 //	trail    00 00 00 00 00 00 01 02 00 00
 //	         crc, 00 00 00 00 00 00 00 00 00 00, 00 00 00 00 00 00 00 01, 00,
 //	         00 00 00 00, {"id":"258-0",...}
-const storeFormat = 3
+const storeFormat = 4
 
 var (
 	bucketMeta       = []byte("meta")

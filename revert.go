@@ -129,8 +129,7 @@ func (x revertIndex) remove(r *revert) {
 // plaintext. Clients would then store the key's next value unencrypted. A rollback is exempt: it
 // stores no new secret, and someone has already chosen to make the key plaintext.
 func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
-	isSecret := func(ch change) bool { return ch.Value != nil && isEncrypted(*ch.Value) }
-	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, isSecret) || c.isRollback() {
+	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || c.isRollback() {
 		return nil
 	}
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
@@ -143,7 +142,7 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 		}
 		cache := revertCache{}
 		for _, w := range p.writes {
-			if !isSecret(w.change) {
+			if !w.isSecret() {
 				continue
 			}
 			prior := priorValue{Revision: v.modRevision(cmd.NS, w.Key)}

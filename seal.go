@@ -188,9 +188,9 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 // encryptValues returns the secrets for values, other than AGE_RECIPIENTS. A value that is already
 // encrypted stays as it is.
 //
-// list is the AGE_RECIPIENTS that the same write sets. If it is empty, the stored list applies, and
-// listRevision is its revision, or 0 if there is none. Without one, the default recipients apply,
-// and the result includes them as AGE_RECIPIENTS.
+// Sharing rules take precedence over any list. Otherwise list is the AGE_RECIPIENTS that the same
+// write sets. If it is empty, the stored list applies, and listRevision is its revision, or 0 if
+// there is none. Without one, "always" applies, and the result includes it as AGE_RECIPIENTS.
 func (c *request) encryptValues(values map[string]typedValue, list string) (secrets map[string]string, listRevision *uint64, err error) {
 	delete(values, recipientsKey)
 	if len(values) == 0 {
@@ -200,21 +200,24 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		return nil, nil, errWriteTooLarge
 	}
 	secrets = map[string]string{}
-	if list == "" {
-		if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
-			return nil, nil, err
-		}
-		err = c.s.store.view(func(v *view) error {
+	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+		return nil, nil, err
+	}
+	err = c.s.store.view(func(v *view) error {
+		switch current := v.recipientsOf(c.ns); {
+		case current.Managed:
+			list = strings.Join(current.publicKeys(), " ")
+		case list == "":
 			stored := cmp.Or(v.entry(c.ns, recipientsKey), &entry{})
 			if list, listRevision = stored.Value, &stored.Revision; list == "" {
-				list = strings.Join(splitRecipients(v.valueOrEmpty(namesNamespace, alwaysRecipient)), " ")
+				list = strings.Join(current.Always, " ")
 				secrets[recipientsKey] = list
 			}
-			return nil
-		})
-		if err != nil {
-			return nil, nil, err
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, nil, err
 	}
 
 	recipients, err := parseRecipients(list)
@@ -223,7 +226,7 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 	}
 	if len(recipients) == 0 {
 		return nil, nil, &problem{kind: errConflict, code: codeNoRecipients, detail: fmt.Sprintf(
-			`namespace %s has no recipients; set %s to public keys from "confman -keygen age"`, c.ns, recipientsKey)}
+			`namespace %s has no recipients; add one with "confman share -always %[1]s NAME age1..."`, c.ns)}
 	}
 	for name, v := range values {
 		if secrets[name] = v.Value; isEncrypted(v.Value) {

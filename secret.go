@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 	"unicode"
 
 	"filippo.io/age"
@@ -85,12 +86,17 @@ func splitRecipients(list string) []string {
 // encryptSecret encrypts a value of type typ to at least one recipient, labels it for the namespace
 // ns, and returns the armored ciphertext.
 func encryptSecret(recipients []age.Recipient, ns, typ, value string) (string, error) {
+	return encryptWithLabel(recipients, label{ns: ns, typ: typ, setAt: time.Now()}, value)
+}
+
+// encryptWithLabel is encryptSecret for a value that is not new. It ignores the recipients in l.
+func encryptWithLabel(recipients []age.Recipient, l label, value string) (string, error) {
 	if len(value) > maxSecretSize {
 		return "", fmt.Errorf("the value has %d bytes; secrets are limited to %d", len(value), maxSecretSize)
 	}
 	var ciphertext strings.Builder
 	armored := armor.NewWriter(&ciphertext)
-	w, err := age.Encrypt(armored, append(slices.Clip(recipients), labelWriter{ns, cmp.Or(typ, "string"), recipients})...)
+	w, err := age.Encrypt(armored, append(slices.Clip(recipients), labelWriter{l, recipients})...)
 	if err != nil {
 		return "", err
 	}
@@ -354,11 +360,13 @@ func createIdentityFile(name string) error {
 // it need not trust a recipient list that any writer can change. The label is one stanza in the age
 // header, which other age implementations ignore:
 //
-//	-> confman-label NAMESPACE TYPE
+//	-> confman-label NAMESPACE TYPE [set=TIME] [rotate]
 //	base64(fingerprint[16]...)
 //
 // TYPE is the type of the plaintext, such as string or number. A fingerprint is the first 16 bytes
-// of the SHA-256 of a recipient's public key (age1...). Readers ignore further arguments.
+// of the SHA-256 of a recipient's public key (age1...). TIME is when the value was set, in RFC 3339
+// with nanoseconds, and "rotate" marks a value that has lost a recipient since. Re-encryption keeps
+// both. Readers ignore other arguments.
 //
 // The header's MAC covers the label, so it is authentic once the secret has been decrypted. Even
 // then it describes only that plaintext: anyone can encrypt a value of their own with any label.
@@ -381,6 +389,30 @@ type label struct {
 	typ        string
 	recipients []keyFingerprint
 	stanzas    int // the number of recipient stanzas, with or without a label
+
+	setAt      time.Time // zero if unknown
+	mustRotate bool
+}
+
+// isExactly reports whether the secret belongs to ns, and has these recipients and no others.
+func (l label) isExactly(ns string, publicKeys []string) bool {
+	lacks := func(key string) bool { return !l.has(key) }
+	return l.ns == ns && l.stanzas == len(l.recipients) && len(l.outside(publicKeys)) == 0 && !slices.ContainsFunc(publicKeys, lacks)
+}
+
+// reencrypted returns the label for the same value in ns. kept holds those of its present recipients
+// who remain.
+func (l label) reencrypted(ns string, kept []string) label {
+	dropped := l.stanzas > len(kept)
+	if l.exists() {
+		dropped = len(l.outside(kept)) > 0 || l.stanzas > len(l.recipients)
+	}
+	return label{ns: ns, typ: l.typ, setAt: l.setAt, mustRotate: l.mustRotate || dropped}
+}
+
+// claimsSameValue reports whether two labels say that one secret is a re-encryption of the other.
+func (l label) claimsSameValue(other label) bool {
+	return l.ns == other.ns && !l.setAt.IsZero() && l.setAt.Equal(other.setAt)
 }
 
 func (l label) exists() bool { return l.ns != "" }
@@ -409,12 +441,18 @@ func (l label) outside(publicKeys []string) []keyFingerprint {
 
 // A labelWriter is an age recipient that adds a label to the header, and cannot decrypt anything.
 type labelWriter struct {
-	ns, typ    string
+	label      label
 	recipients []age.Recipient
 }
 
 func (w labelWriter) Wrap([]byte) ([]*age.Stanza, error) {
-	stanza := &age.Stanza{Type: labelStanza, Args: []string{w.ns, w.typ}}
+	stanza := &age.Stanza{Type: labelStanza, Args: []string{w.label.ns, cmp.Or(w.label.typ, "string")}}
+	if !w.label.setAt.IsZero() {
+		stanza.Args = append(stanza.Args, "set="+formatTime(w.label.setAt.UnixNano()))
+	}
+	if w.label.mustRotate {
+		stanza.Args = append(stanza.Args, "rotate")
+	}
 	for _, r := range w.recipients {
 		f := fingerprintOf(fmt.Sprint(r))
 		stanza.Body = append(stanza.Body, f[:]...)
@@ -452,6 +490,12 @@ func (r *labelReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 			continue
 		}
 		l.ns, l.typ = s.Args[0], s.Args[1]
+		for _, arg := range s.Args[2:] {
+			if at, ok := strings.CutPrefix(arg, "set="); ok {
+				l.setAt, _ = time.Parse(time.RFC3339, at)
+			}
+			l.mustRotate = l.mustRotate || arg == "rotate"
+		}
 		for f := range slices.Chunk(s.Body, fingerprintSize) {
 			l.recipients = append(l.recipients, keyFingerprint(f))
 		}

@@ -430,11 +430,14 @@ func TestLabel(t *testing.T) {
 		for range r.IntN(7) {
 			recipients = append(recipients, newIdentity(t).Recipient())
 		}
-		want := label{ns: fmt.Sprint("shop.", r.Uint32()), typ: "number", stanzas: len(recipients)}
+		want := label{ns: fmt.Sprint("shop.", r.Uint32()), typ: "number", stanzas: len(recipients), mustRotate: r.IntN(2) == 0}
+		if r.IntN(2) == 0 {
+			want.setAt = time.Unix(0, r.Int64()).UTC()
+		}
 		for _, recipient := range recipients {
 			want.recipients = append(want.recipients, fingerprintOf(fmt.Sprint(recipient)))
 		}
-		secret, err := encryptSecret(recipients, want.ns, want.typ, "7")
+		secret, err := encryptWithLabel(recipients, want, "7")
 		if got := readLabel(secret); err != nil || !reflect.DeepEqual(got, want) {
 			t.Fatalf("got label %+v, %v; want %+v", got, err, want)
 		}
@@ -464,7 +467,7 @@ func TestLabelGuidesDecryption(t *testing.T) {
 		}
 		return all
 	}
-	label := func(recipients ...age.Recipient) age.Recipient { return labelWriter{"web", "string", recipients} }
+	label := func(recipients ...age.Recipient) age.Recipient { return labelWriter{label{ns: "web"}, recipients} }
 	a, b := other.Recipient(), own.Recipient()
 
 	fatalIfTried := stanzas(a, b, label(a, b))
@@ -487,7 +490,7 @@ func TestLabelGuidesDecryption(t *testing.T) {
 func FuzzReadLabel(f *testing.F) {
 	secret, _ := encryptSecret([]age.Recipient{newIdentity(f).Recipient()}, "shop", "string", "")
 	raw := dearmored(secret)
-	for _, args := range []string{" shop string", "", " shop", " ../shop string", " shop STRING", " shop string more"} {
+	for _, args := range []string{" shop string", "", " shop", " ../shop string", " shop STRING", " shop string more", " shop string rotate set=x"} {
 		f.Add(strings.Replace(raw, " shop string", args, 1))
 	}
 	f.Fuzz(func(t *testing.T, raw string) {

@@ -31,6 +31,7 @@ type writeOptions struct {
 	revertAfter time.Duration // 0 for a permanent change
 	force       bool
 	isUndo      bool
+	isRename    bool
 	source      string // the namespace of ?from
 
 	raw  bool     // the body is a bare value or a file
@@ -42,7 +43,7 @@ type writeOptions struct {
 func parseWriteOptions(q url.Values) (writeOptions, error) {
 	o := writeOptions{
 		comment: q.Get("comment"), dryRun: q.Has("dry-run"), force: q.Has("force"), isUndo: q.Has("undo"),
-		raw: q.Has("raw"), seal: q.Has("seal"), keys: q["key"],
+		isRename: q.Has("rename"), raw: q.Has("raw"), seal: q.Has("seal"), keys: q["key"],
 	}
 	o.source, _, _ = strings.Cut(q.Get("from"), "@")
 	if utf8.RuneCountInString(o.comment) > maxCommentLen || strings.ContainsFunc(o.comment, unicode.IsControl) {
@@ -92,7 +93,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 }
 
 // proposeLocked is propose for a caller that has locked the namespace.
-func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
+func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error) {
 	if err := cmd.prepareChanges(); err != nil {
 		return nil, err
 	}
@@ -127,6 +128,12 @@ func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
 	if err := s.checkTemporarySecrets(c, cmd); err != nil {
 		return nil, err
 	}
+	sharingNotes, done, err := s.guardSharing(c, cmd)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { done(err) }()
+	notes = append(notes, sharingNotes...)
 	clashes, err := s.clashNotes(cmd)
 	if err != nil {
 		return nil, err
@@ -138,7 +145,7 @@ func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
 		}
 		return res, err
 	}
-	res, err := s.node.propose(cmd, c.deadline())
+	res, err = s.node.propose(cmd, c.deadline())
 	if res != nil {
 		c.setRevision(max(res.rev, s.store.applied().Revision))
 	}
@@ -308,7 +315,8 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 }
 
 // namespaceLocks lets one write to a namespace make the others wait. The locks only ensure
-// progress: correctness depends on the conditions of commands. Waiters are served in order.
+// progress: correctness depends on the conditions of commands. The exception is the lock of
+// guardSharing, which is always taken last. Waiters are served in order.
 type namespaceLocks struct {
 	mu    sync.Mutex // guards locks and their users
 	locks map[string]*namespaceLock

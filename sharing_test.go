@@ -1,0 +1,346 @@
+// Tests of sharing rules on the server.
+
+package main
+
+import (
+	"fmt"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"filippo.io/age"
+	"filippo.io/age/armor"
+	"github.com/go-json-experiment/json"
+)
+
+const sharingWriterKey = "sharing-writer-0123456789abcdef"
+
+// A sharingTest is a cluster with a writer of prod, dev and confman.names, and three public keys.
+type sharingTest struct {
+	*testing.T
+	c                   *cluster
+	n                   *node
+	spare, host, writer string
+}
+
+func newSharingTest(t *testing.T, size int) *sharingTest {
+	t.Parallel()
+	c := startCluster(t, size, stableLeader, withAPIKey(sharingWriterKey, "writer", "admin", "Namespaces", []string{"prod", "dev", namesNamespace}))
+	key := func() string { return newIdentity(t).Recipient().String() }
+	return &sharingTest{t, c, c.leader(), key(), key(), key()}
+}
+
+// want sends a request and checks its status. A path without a leading slash is below /api/v1.
+func (s *sharingTest) want(status int, apiKey, method, path, body string) string {
+	s.Helper()
+	if !strings.HasPrefix(path, "/") {
+		path = "/api/v1/" + path
+	}
+	resp := mustDo(s, method, s.n.url+path, apiKey, body)
+	if resp.status != status {
+		s.Errorf("%s %s: got %v, want %d", method, path, resp, status)
+	}
+	return string(resp.body)
+}
+
+// encrypt returns a secret that is labelled for ns, or has no label if that is empty.
+func (s *sharingTest) encrypt(ns string, labelled []string, hidden ...string) string {
+	recipients, _ := parseRecipients(strings.Join(labelled, " "))
+	all, _ := parseRecipients(strings.Join(append(labelled, hidden...), " "))
+	if ns != "" {
+		all = append(all, labelWriter{label{ns: ns}, recipients})
+	}
+	var secret strings.Builder
+	armored := armor.NewWriter(&secret)
+	w, err := age.Encrypt(armored, all...)
+	if err != nil {
+		s.Fatal(err)
+	}
+	w.Close()
+	armored.Close()
+	return secret.String()
+}
+
+func jsonString(s string) string {
+	b, _ := json.Marshal(s)
+	return string(b)
+}
+
+// A keyWriteRequest is one way to set a key.
+type keyWriteRequest struct{ method, path, body string }
+
+// everyWrite returns each request that can set a key to a value. Those with ?from copy it from dev.
+func everyWrite(ns, key, value string) []keyWriteRequest {
+	config, object := "config/"+ns, "{"+jsonString(key)+":"+jsonString(value)+"}"
+	return []keyWriteRequest{
+		{"PUT", config + "/" + key, `{"value":` + jsonString(value) + `}`},
+		{"PUT", config + "/" + key + "?raw", value},
+		{"PUT", config + "/" + key + "?raw&revert=1h", value},
+		{"PATCH", config, object},
+		{"PATCH", config + "?dry-run", object},
+		{"PATCH", config + "?raw", object},
+		{"PUT", config + "?raw", object},
+		{"PATCH", config + "?raw&format=typed", "{" + jsonString(key) + `:{"type":"string","value":` + jsonString(value) + "}}"},
+		{"PUT", config + "?raw&format=json", object},
+		{"POST", "batch/" + ns, `{"changes":{` + jsonString(key) + `:{"value":` + jsonString(value) + `}}}`},
+		{"PATCH", config + "?from=dev&key=" + url.QueryEscape(key), ""},
+		{"PUT", config + "?from=dev", ""},
+		{"PATCH", config + "?from=dev", object},
+		{"PUT", "/v1/kv/" + ns + "/" + key, value},
+	}
+}
+
+// TestManagedNamespaceRefusesOtherRecipients tries each way to store a secret, through a follower.
+func TestManagedNamespaceRefusesOtherRecipients(t *testing.T) {
+	s := newSharingTest(t, 3)
+	s.n = s.c.followers()[0]
+	right := []string{s.host, s.spare}
+	earlier := s.encrypt("prod", []string{s.writer})
+	first := s.n.put(t, "prod", "OLD", earlier).Revision
+	s.n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"...rule/pro*/hosts":%q}`, s.spare, s.host))
+
+	for name, secret := range map[string]string{
+		"one more":        s.encrypt("prod", []string{s.host, s.spare, s.writer}),
+		"one fewer":       s.encrypt("prod", []string{s.host}),
+		"hidden stanza":   s.encrypt("prod", right, s.writer),
+		"other namespace": s.encrypt("dev", right),
+		"no label":        s.encrypt("", right),
+		"leading space":   " " + earlier,
+	} {
+		s.n.put(t, "dev", "K", secret)
+		for _, w := range append(everyWrite("prod", "K", secret),
+			keyWriteRequest{"PUT", "config/prod/K?raw&seal", secret},
+			keyWriteRequest{"PATCH", "config/prod?from=prod", `{"OLD":` + jsonString(secret) + "}"},
+		) {
+			body := s.want(409, sharingWriterKey, w.method, w.path, w.body)
+			if !strings.Contains(body, "sharing rules") {
+				t.Errorf("%s: %s %s: got %s", name, w.method, w.path, body)
+			}
+		}
+	}
+	mustContain(t, s.want(409, adminKey, "PUT", "config/prod/K?raw", s.encrypt("", right)), "upgrade", `"wrong-recipients"`)
+	mustContain(t, s.want(200, adminKey, "PATCH", "config/prod?from=dev&dry-run", ""), "will refuse")
+	s.want(400, adminKey, "PATCH", "config/prod?raw&rename=OLD&to=K", "K=1")
+	if got := s.n.lastEvent(t, "prod").Revision; got != first {
+		t.Fatalf("a refused write changed prod in revision %d", got)
+	}
+
+	// Neither editing nor deleting the list, or the namespace, changes whom ?seal encrypts to.
+	checkSealed := func(method, path, body string) {
+		t.Helper()
+		if resp := mustDo(t, method, s.n.url+"/api/v1/"+path, sharingWriterKey, body); resp.status > 201 {
+			t.Fatalf("%s: %v", path, resp)
+		}
+		if !readLabel(s.n.get(t, "prod", "K").Value).isExactly("prod", right) {
+			t.Errorf("%s encrypted to other recipients", path)
+		}
+		if list := s.n.get(t, "prod", recipientsKey).Value; method != "PUT" && list != s.host+" "+s.spare {
+			t.Errorf("%s left the list %s", path, list)
+		}
+	}
+	for _, w := range []keyWriteRequest{
+		{"PUT", "config/prod/K?raw&seal", "1"},
+		{"PATCH", "config/prod?seal", `{"K":"2","AGE_RECIPIENTS":"` + s.writer + `"}`},
+		{"PATCH", "config/prod?raw&seal", "K=3"},
+		{"PATCH", "config/prod?raw&seal&format=yaml", "K: 4"},
+		{"POST", "batch/prod", `{"changes":{"K":{"value":"5","seal":true}}}`},
+	} {
+		s.n.put(t, "prod", recipientsKey, s.writer)
+		checkSealed(w.method, w.path, w.body)
+	}
+
+	// What the namespace has held may stay, move and return.
+	s.want(200, sharingWriterKey, "PUT", "config/prod/OLD?raw", earlier)
+	replaced := s.n.put(t, "prod", "OLD", s.encrypt("prod", right)).Revision
+	s.want(200, sharingWriterKey, "PUT", fmt.Sprint("config/prod?undo=", replaced), "")
+	s.want(200, sharingWriterKey, "PATCH", "config/prod?rename=OLD&to=MOVED", "")
+	s.want(200, sharingWriterKey, "PATCH", fmt.Sprint("config/prod?from=prod@", first), `{"AGE_RECIPIENTS":null}`)
+	s.want(200, sharingWriterKey, "PUT", "config/prod/OLD?raw&revert=1s", s.encrypt("prod", right))
+	eventually(t, waitTimeout, func() error {
+		if s.n.get(t, "prod", "OLD").Value != earlier {
+			return fmt.Errorf("the revert has not fired")
+		}
+		return nil
+	})
+	mustContain(t, s.want(200, sharingWriterKey, "GET", "secrets?namespaces=prod", ""), `"code":"rotate"`, "hosts, ...")
+
+	s.want(200, sharingWriterKey, "PATCH", "config/prod", `{"K":null,"OLD":null,"MOVED":null,"AGE_RECIPIENTS":null}`)
+	s.want(204, sharingWriterKey, "DELETE", "namespaces/prod", "")
+	s.want(409, sharingWriterKey, "PUT", "config/prod/K?raw", earlier)
+	checkSealed("PATCH", "config/prod?seal", `{"K":"6"}`)
+}
+
+// TestOnlyUnrestrictedAdminChangesRules tries each way to change a rule as a writer of confman.names.
+func TestOnlyUnrestrictedAdminChangesRules(t *testing.T) {
+	s := newSharingTest(t, 1)
+	const names, rule = "config/" + namesNamespace, "...rule/prod/hosts"
+
+	// Before the first rule, "always" is an ordinary name, but a pending revert must not outlast that.
+	s.want(201, sharingWriterKey, "PUT", names+"/always?raw", s.writer)
+	s.want(403, sharingWriterKey, "PUT", names+"/"+rule+"?raw", s.writer)
+	s.want(200, sharingWriterKey, "PUT", names+"/always?raw&revert=1h", s.spare)
+	temporary := s.n.get(t, namesNamespace, alwaysRecipient).Revision
+	mustContain(t, s.want(409, adminKey, "PUT", names+"/"+rule+"?raw", s.host), "pending revert")
+	s.want(204, adminKey, "DELETE", fmt.Sprint("reverts/", temporary), "")
+	added := s.n.put(t, namesNamespace, rule, s.host).Revision
+
+	for _, key := range []string{rule, "...rule/prod/writer", alwaysRecipient} {
+		s.n.put(t, "dev", key, s.writer)
+		for _, w := range everyWrite(namesNamespace, key, s.writer) {
+			if strings.HasSuffix(w.path, "format=json") { // a document nests its keys
+				w.body = `{"` + strings.ReplaceAll(key, "/", `":{"`) + `":"` + s.writer + `"` + strings.Repeat("}", 1+strings.Count(key, "/"))
+			}
+			s.want(403, sharingWriterKey, w.method, w.path, w.body)
+		}
+		s.n.delete(t, "dev", key)
+	}
+	s.want(201, sharingWriterKey, "PUT", names+"/writer?raw", s.writer)
+	for _, w := range []keyWriteRequest{
+		{"DELETE", names + "/" + rule, ""},
+		{"DELETE", names + "/always", ""},
+		{"DELETE", "/v1/kv/" + namesNamespace + "/" + rule, ""},
+		{"PUT", names + "?raw", "always=" + s.spare},
+		{"PUT", fmt.Sprint(names, "?undo=", added), ""},
+		{"PUT", fmt.Sprint(names, "?from=", namesNamespace, "@", temporary), ""},
+		{"PATCH", names + "?rename=writer&to=...rule/prod/writer", ""},
+		{"PATCH", names + "?rename=" + rule + "&to=hosts", ""},
+	} {
+		s.want(403, sharingWriterKey, w.method, w.path, w.body)
+	}
+	s.want(409, sharingWriterKey, "DELETE", "namespaces/"+namesNamespace, "")
+	s.want(200, sharingWriterKey, "PATCH", names, fmt.Sprintf(`{%q:%q,"ana":%q}`, rule, s.host, s.writer)) // the rule is unchanged
+
+	// Not even an admin stores a rule that is temporary, or to which nothing can be encrypted.
+	s.want(409, adminKey, "PUT", names+"/...rule/prod/ana?raw&revert=1h", s.writer)
+	s.want(409, adminKey, "PUT", names+"/always?raw&revert=1h", s.writer)
+	hybrid, _ := age.GenerateHybridIdentity()
+	for key, value := range map[string]string{
+		"...rule/prod": s.host, "...rule/*/ana": s.host, "...rule/a,b/ana": s.host, "...rule/a*b*/ana": s.host,
+		"...rule/dev/empty": " ", "...rule/dev/typo": "age1typo", alwaysRecipient: "age1typo",
+		"...rule/dev/private": newIdentity(t).String(), "...rule/dev/quantum": hybrid.Recipient().String(),
+	} {
+		if body := s.want(422, adminKey, "PUT", names+"/"+key+"?raw", value); strings.Contains(body, "AGE-SECRET") {
+			t.Errorf("the error quotes a private key: %s", body)
+		}
+	}
+
+	want := fmt.Sprintf(`{"managed":true,"recipients":[{"publicKey":%q,"name":"hosts","rules":["prod"]},`+
+		`{"publicKey":%q,"name":"","rules":["*"]}],"always":[%[2]q]}`, s.host, s.spare)
+	if got := strings.TrimSpace(s.want(200, readerKey, "GET", "namespaces/prod/recipients", "")); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// TestRuleChangesAreOrdered checks that every secret matches the rule at its place in the log.
+func TestRuleChangesAreOrdered(t *testing.T) {
+	s := newSharingTest(t, 1)
+	const rule = "...rule/prod/hosts"
+	keys := []string{s.host, s.writer}
+	s.n.put(t, namesNamespace, rule, keys[0])
+	var stored atomic.Int64
+	var stop atomic.Bool
+	var writers sync.WaitGroup
+	for i := range 6 {
+		writers.Go(func() {
+			for !stop.Load() {
+				resp, err := do("PUT", s.n.url+"/api/v1/config/prod/K?raw", adminKey, s.encrypt("prod", []string{keys[i%2]}))
+				if err == nil && resp.status < 300 {
+					stored.Add(1)
+				}
+			}
+		})
+	}
+	for i := 1; i < 40 || stored.Load() < 20; i++ {
+		s.n.put(t, namesNamespace, rule, keys[i%2])
+	}
+	stop.Store(true)
+	writers.Wait()
+
+	for _, e := range s.n.auditLog(t, "prod") {
+		key := s.n.get(t, fmt.Sprint(namesNamespace, "@", e.Revision), rule).Value
+		if !readLabel(*e.NewValue).isExactly("prod", []string{key}) {
+			t.Fatalf("revision %d stored a secret for an earlier rule", e.Revision)
+		}
+	}
+}
+
+// TestEarlierRulesStayInert checks a key that a writer stored when rules did not exist yet.
+func TestEarlierRulesStayInert(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	key := newIdentity(t).Recipient().String()
+	check := func(wantManaged bool, wantErr string) {
+		t.Helper()
+		ts.st.view(func(v *view) error {
+			_, err := v.checkRuleChanges(caller{grants: []grant{{Role: "admin"}}}, setCommand(namesNamespace, "...rule/dev/ana", key))
+			isExpected := err == nil && wantErr == "" || err != nil && wantErr != "" && strings.Contains(asProblem(err).detail, wantErr)
+			if managed := v.recipientsOf("prod").Managed; managed != wantManaged || !isExpected {
+				t.Errorf("got managed %v and error %v, want %v and %q", managed, err, wantManaged, wantErr)
+			}
+			return nil
+		})
+	}
+	ts.apply(setCommand(namesNamespace, "...rule/prod/planted", key))
+	check(false, "delete it first")
+	ts.apply(&command{Op: opShare})
+	check(true, "")
+}
+
+func TestPatternsOverlap(t *testing.T) {
+	t.Parallel()
+	for pair, want := range map[string]bool{
+		"a a": true, "a b": false, "* a": true, "a* *b": true, "*-dev *-prod": false,
+		"a* ab*": true, "ab* ac*": false, "a*c abc": true, "a*c abd": false,
+	} {
+		a, b, _ := strings.Cut(pair, " ")
+		if patternsOverlap(a, b) != want || patternsOverlap(b, a) != want {
+			t.Errorf("%s: want %v", pair, want)
+		}
+	}
+}
+
+// TestListSecrets checks each finding, across pages and namespaces.
+func TestListSecrets(t *testing.T) {
+	s := newSharingTest(t, 1)
+	s.n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"spare":%[1]q,"hosts":%q}`, s.spare, s.host))
+	both := []string{s.host, s.spare}
+	var want []string
+	for _, c := range []struct{ ns, key, secret, codes string }{
+		{"dev", "z", s.encrypt("dev", []string{s.writer}), "cannot-decrypt unnamed-recipient"},
+		{"prod", "a/fine", s.encrypt("prod", both), ""},
+		{"prod", "b", s.encrypt("prod", both[:1]), "cannot-decrypt"},
+		{"prod", "c", s.encrypt("prod", append(both, s.writer)), "rotate"},
+		{"prod", "d", s.encrypt("prod", both, s.writer), "rotate"},
+		{"prod", "e", s.encrypt("dev", both), "foreign"},
+		{"prod", "f", s.encrypt("", both), "unchecked"},
+		{"prod", "g", s.encrypt("", both[:1]), "cannot-decrypt unchecked"},
+		{"prod", "h", s.encrypt("", both, s.writer), "rotate unchecked"},
+	} {
+		s.n.put(t, c.ns, c.key, c.secret)
+		want = append(want, strings.TrimSpace(c.ns+" "+c.key+" "+c.codes))
+	}
+	s.n.put(t, "dev", recipientsKey, s.writer)
+	s.n.put(t, "prod", recipientsKey, s.host+" "+s.spare)
+	s.n.put(t, "other", "K", s.encrypt("other", both))
+
+	var got []string
+	for _, item := range s.n.listAll(t, "/api/v1/secrets", url.Values{"limit": {"2"}, "namespaces": {"dev,pro*"}}) {
+		var status secretStatus
+		if err := json.Unmarshal(item, &status); err != nil || status.SetAt != nil {
+			t.Errorf("got %s, %v; want no time", item, err)
+		}
+		line := status.Namespace + " " + status.Key
+		for _, f := range status.Findings {
+			line += " " + string(f.Code)
+		}
+		got = append(got, line)
+	}
+	if fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if body := s.want(200, sharingWriterKey, "GET", "secrets", ""); strings.Contains(body, `"other"`) {
+		t.Errorf("listed a namespace that the API key cannot read: %s", body)
+	}
+}
