@@ -187,6 +187,11 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 // resolveSecrets replaces the file's placeholders with the stored secrets.
 func (p *plan) resolveSecrets() error {
 	var overwritten []string
+	stored := namespaceData{entries: map[string]entry{}}
+	for key, v := range p.existing {
+		stored.entries[key] = entry{Key: key, Value: v.Value}
+	}
+	predecessor := predecessors(stored)
 	for _, key := range slices.Sorted(maps.Keys(p.desired)) {
 		value, old := p.desired[key].Value, p.existing[key]
 		switch isSecret := isEncrypted(old.Value); {
@@ -196,6 +201,8 @@ func (p *plan) resolveSecrets() error {
 			p.missingSecrets = append(p.missingSecrets, key)
 		case value != old.Value && (isSecret || isEncrypted(value)):
 			overwritten = append(overwritten, key)
+		case !isSecret && isEncrypted(predecessor(key).Value): // another spelling of a secret
+			overwritten = append(overwritten, predecessor(key).Key)
 		}
 	}
 	if overwritten != nil {

@@ -335,7 +335,10 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 			return nil, fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
 				d.Key, w.from.ns, l.ns)
 		}
-		if isEncrypted(old.Value) && old.Value != value {
+		if isEncrypted(old.Value) && d.Key != old.Key && d.Key != envName(old.Key) {
+			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[2]s"`,
+				d.Key, old.Key, w.ns)
+		} else if isEncrypted(old.Value) && old.Value != value {
 			replaced = append(replaced, old.Key)
 		}
 		source := old

@@ -423,11 +423,15 @@ func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_
 	return changes, notes
 }
 
-// sectionAdvice lists the keys below a name that is not a key itself, or returns "" if there are
-// none.
+// sectionAdvice names the other spelling of a name that is not a key itself, or lists the keys
+// below it. It returns "" if there are none.
 func sectionAdvice(name string, keys iter.Seq[string]) string {
-	prefix := strings.TrimSuffix(settingID(name), "/") + "/"
-	below := slices.DeleteFunc(slices.Sorted(keys), func(key string) bool { return !strings.HasPrefix(settingID(key), prefix) })
+	sorted, id := slices.Sorted(keys), settingID(name)
+	if i := slices.IndexFunc(sorted, func(key string) bool { return key != name && settingID(key) == id }); i >= 0 {
+		return "the key is spelled " + truncate(sorted[i], 100)
+	}
+	prefix := strings.TrimSuffix(id, "/") + "/"
+	below := slices.DeleteFunc(sorted, func(key string) bool { return !strings.HasPrefix(settingID(key), prefix) })
 	if len(below) == 0 {
 		return ""
 	}

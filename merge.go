@@ -122,7 +122,7 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	}
 	maps.Copy(replacedBy, m.removeLists(over))
 
-	similar, changed := groupKeys(m.values, looseID), slices.Collect(maps.Keys(replacedBy))
+	findRival, changed := m.rivalFinder(), slices.Collect(maps.Keys(replacedBy))
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		v, target := over[key], cmp.Or(spellings[key], key)
 		if old, ok := before[target]; ok {
@@ -131,8 +131,8 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 			}
 			v.order, changed = old.order, append(changed, target)
 			delete(replacedBy, target)
-		} else if others := similar[looseID(key)]; others != nil && m.id(others[0]) != m.id(key) {
-			warn("%s does not override %s, so both stay; spell them alike if they are one setting", v.key, before[others[0]].key)
+		} else if rival, advice := findRival(key); rival != "" {
+			warn("%s does not override %s, so both stay; %s", v.key, before[rival].key, advice)
 		}
 		m.values[target] = v
 	}
@@ -152,6 +152,25 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 		warn("%s removes %s of an earlier layer", key, joinKeys(slices.Compact(lost[key])))
 	}
 	return nil
+}
+
+// rivalFinder returns a function that finds the current key which a new one seems meant to
+// override, or "". Among variables, such a key may be overridden, so "confman get" hides it.
+func (m *merger) rivalFinder() func(key string) (rival, advice string) {
+	byID, similar, byVariable := groupKeys(m.values, m.id), groupKeys(m.values, looseID), groupKeys(m.values, envName)
+	return func(key string) (string, string) {
+		for _, other := range slices.Concat(similar[looseID(key)], byVariable[envName(key)]) {
+			if m.id(other) != m.id(key) {
+				return other, "spell them alike if they are one setting"
+			}
+		}
+		for list := range listIndexes(m.id(key)) {
+			if others := byID[list]; others != nil && m.values[others[0]].jsonKind() == '[' {
+				return others[0], "to change an item of an array, set the whole array"
+			}
+		}
+		return "", ""
+	}
 }
 
 // parentIDs returns the IDs below which values has a setting.

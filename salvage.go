@@ -20,8 +20,13 @@ import (
 // salvage replays the data directory dir into the backup file name. The directory may hold the only
 // copy of the data, so salvage only reads it, and works in a temporary directory beside the backup.
 func salvage(dir, name string, stdout io.Writer) error {
-	if !fileExists(filepath.Join(dir, "raft.db")) {
+	switch log, err := os.Stat(filepath.Join(dir, "raft.db")); {
+	case errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
+	case err != nil:
+		return err
+	case log.Size() == 0: // bbolt would initialize it, and the snapshot would pass for the whole state
+		return fmt.Errorf("the Raft log in %s has been truncated; try another node or an earlier backup", dir)
 	}
 	dir, err1 := filepath.Abs(resolveSymlinks(dir))
 	path, err2 := filepath.Abs(resolveSymlinks(name))
