@@ -200,8 +200,10 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		return nil, nil, errWriteTooLarge
 	}
 	secrets = map[string]string{}
-	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
-		return nil, nil, err
+	if list == "" { // otherwise only a new rule matters, for which the leader would refuse the write
+		if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+			return nil, nil, err
+		}
 	}
 	err = c.s.store.view(func(v *view) error {
 		switch current := v.recipientsOf(c.ns); {

@@ -1040,7 +1040,7 @@ func TestSealedBatch(t *testing.T) {
 // TestForwardedBatch checks that a follower forwards a batch without the plaintext of its secrets.
 func TestForwardedBatch(t *testing.T) {
 	t.Parallel()
-	c := &request{s: &server{cfg: defaultConfig()}, route: &route{pattern: batchPath}, ns: "app"}
+	c := &request{s: newReadOnlyServer(newTestStore(t, t.TempDir())), route: &route{pattern: batchPath}, ns: "app"}
 	c.rawBody = fmt.Appendf(nil, `{"changes":{"AGE_RECIPIENTS":{"value":"%s"},"pw":{"value":"hunter 2","seal":true,"ifRevision":7}}}`,
 		newIdentity(t).Recipient())
 	w, err := c.withoutPlaintext()
