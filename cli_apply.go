@@ -208,10 +208,15 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 		return err
 	}
 
+	ctx, stop := c.catchInterrupt(ctx)
+	defer stop()
 	var releases []release
 	for i, p := range plans {
+		if ctx.Err() != nil {
+			return c.rollBack(ctx, releases, fmt.Errorf("%w; not applied: %s", errInterrupted, strings.Join(names[i:], ", ")))
+		}
 		w, notes := p.request()
-		result, err := c.submit(ctx, w)
+		result, err := c.submit(context.WithoutCancel(ctx), w) // an abandoned write could still commit
 		if err != nil && c.rollback && releases != nil {
 			return c.rollBack(ctx, releases, fmt.Errorf("%w; undoing %s", p.explain(err), strings.Join(names[:i], ", ")))
 		}

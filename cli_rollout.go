@@ -112,11 +112,26 @@ type release struct {
 	before   []runningProgram // the result of programsBeforeChange
 }
 
-// finishChange prints the result of a change and, with -wait, follows its rollout. before is the
-// result of programsBeforeChange.
-func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, before []runningProgram) error {
-	ctx, stop := c.catchInterrupt(ctx) // whoever sees the result may send the signal
+// makeChange submits a write and finishes the change. review may print, or amend the result, before
+// that is printed. before is the result of programsBeforeChange.
+func (c *cli) makeChange(ctx context.Context, w writeRequest, before []runningProgram, review func(*writeResult) error) error {
+	ctx, stop := c.catchInterrupt(ctx)
 	defer stop()
+	result, err := c.submit(context.WithoutCancel(ctx), w) // an abandoned write could still commit
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%w: %v", errInterrupted, err) // the caller must not retry
+	}
+	if err == nil {
+		err = review(&result)
+	}
+	if err != nil {
+		return err
+	}
+	return c.finishChange(ctx, w.ns, result, before)
+}
+
+// finishChange prints the result of a change and, with -wait, follows its rollout.
+func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, before []runningProgram) error {
 	c.printResult(result)
 	if c.wait == 0 {
 		return nil
@@ -125,9 +140,7 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 		return c.followRollouts(ctx, []release{{ns, result.Revision, before}})
 	}
 
-	stop() // there is nothing to roll back
-	ctx = context.WithoutCancel(ctx)
-	current, _, err := c.getNamespace(ctx, ns)
+	current, _, err := c.getNamespace(context.WithoutCancel(ctx), ns)
 	if err != nil && !isNotFound(err) {
 		return err
 	}
@@ -136,8 +149,10 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 	return observer.followRollouts(ctx, []release{{ns, current.Revision, before}})
 }
 
+var errInterrupted = errors.New("interrupted before the rollout was complete")
+
 // catchInterrupt returns a context that, with -rollback, ends at the first SIGINT or SIGTERM. A
-// second signal then ends the process as usual.
+// second signal then ends the process as usual. Call it after any prompt, and before the write.
 func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.CancelFunc) {
 	if !c.rollback {
 		return ctx, func() {}
@@ -146,28 +161,24 @@ func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.Canc
 	if !signal.Ignored(os.Interrupt) {
 		signals = append(signals, os.Interrupt)
 	}
-	ctx, stop := signal.NotifyContext(ctx, signals...)
-	context.AfterFunc(ctx, stop)
-	return ctx, stop
+	caught, stopCatching := signal.NotifyContext(ctx, signals...)
+	ctx, cancel := context.WithCancel(ctx)
+	stopWaiting := context.AfterFunc(caught, func() {
+		stopCatching()
+		warnf("interrupted; rolling back any change, which another signal would prevent")
+		cancel()
+	})
+	return ctx, func() { stopWaiting(); stopCatching(); cancel() }
 }
 
 // followRollouts waits for releases, which are in the order written, and reports the outcome. They
-// succeed or are rolled back together.
+// succeed or are rolled back together. ctx is from catchInterrupt.
 func (c *cli) followRollouts(ctx context.Context, releases []release) error {
-	waitCtx, stop := c.catchInterrupt(ctx)
-	defer stop()
-	rollouts, err := c.waitForRollouts(waitCtx, releases)
-	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
-	if err != nil && waitCtx.Err() != nil {
-		stop()
-		warnf("interrupted; rolling back, which another signal would prevent")
-		return c.rollBack(ctx, releases, errors.New("interrupted before the rollout was complete"))
+	rollouts, err := c.waitForRollouts(ctx, releases)
+	if err != nil && c.rollback {
+		return c.rollBack(ctx, releases, err)
 	}
 	if err != nil {
-		err = fmt.Errorf("cannot get the rollout status: %w", err)
-		if c.rollback {
-			return c.rollBack(ctx, releases, err)
-		}
 		return err
 	}
 
@@ -238,6 +249,7 @@ func attribution(rollouts []rollout) string {
 
 // rollBack undoes releases, last first, and returns cause together with the outcome for each.
 func (c *cli) rollBack(ctx context.Context, releases []release, cause error) error {
+	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
 	undo := *c
 	undo.revert, undo.comment = "", normalizeComment("Rolled back: "+cause.Error())
 	var outcomes []string
@@ -264,7 +276,7 @@ func (c *cli) rollBack(ctx context.Context, releases []release, cause error) err
 	if len(releases) > 1 {
 		separator = "\n"
 	}
-	return fmt.Errorf("%w%s%s", cause, separator, strings.Join(outcomes, separator))
+	return fmt.Errorf("%w%s", cause, strings.Join(slices.Insert(outcomes, 0, ""), separator))
 }
 
 // describeRollback describes the result of undoing a release.
@@ -299,14 +311,14 @@ func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollou
 	for ; ; time.Sleep(500 * time.Millisecond) {
 		rollouts, err := c.fetchRollouts(ctx, releases)
 		if ctx.Err() != nil {
-			return nil, ctx.Err()
+			return nil, errInterrupted
 		}
 		if isUnreachable(err) && time.Now().Before(deadline) {
 			graceStart = time.Now() // programs need time to reconnect to a restarted node
 			continue
 		}
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("cannot get the rollout status: %w", err)
 		}
 
 		unread = ignoreDeadNodes(rollouts, unread, time.Now())
@@ -370,6 +382,12 @@ func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts [
 		noNamespace := isNotFound(err) && rel.revision == 0
 		if err != nil && !noNamespace {
 			return nil, err
+		}
+		for i, p := range programs {
+			// Unlike a job, an object that restarts nothing still has to be written, which can fail.
+			if p.isSyncedObject() && p.State == stateNextStart && p.Seen < rel.revision {
+				programs[i].State = stateStarting
+			}
 		}
 		r := newRollout(programs, rel.before, rel.revision)
 		r.unreadNodes = unread
@@ -574,6 +592,11 @@ func (p runningProgram) sameRun(other runningProgram) bool {
 func (p runningProgram) command() string {
 	command, _, _ := strings.Cut(p.Name, "@")
 	return command
+}
+
+// isSyncedObject reports whether "confman sync" sent the report. "confman run" sends a base name.
+func (p runningProgram) isSyncedObject() bool {
+	return strings.HasPrefix(p.Name, kubeSecret+"/") || strings.HasPrefix(p.Name, kubeConfigMap+"/")
 }
 
 func (r programReport) describeState() string {

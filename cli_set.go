@@ -154,37 +154,33 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 // the current state of the namespace, and is called again if a concurrent write changes what it
 // relied on. names is as for readForUpdate.
 func (c *cli) writeFile(ctx context.Context, ns string, names []string, prepare func(namespaceData) (encryptedFile, error)) error {
-	var file encryptedFile
-	var programs []runningProgram
-	var result writeResult
-	err := conflictRetryPolicy(ns).do(ctx, func() error {
+	return conflictRetryPolicy(ns).do(ctx, func() error {
 		current, err := c.readForUpdate(ctx, ns, names...)
 		if err != nil {
 			return err
 		}
-		if file, err = prepare(current); err != nil {
+		file, err := prepare(current)
+		if err != nil {
 			return err
 		}
-		if programs, err = c.programsBeforeChange(ctx, ns); err != nil {
+		programs, err := c.programsBeforeChange(ctx, ns)
+		if err != nil {
 			return err
 		}
-		result, err = c.submit(ctx, newWrite(ns, current, file.changes))
-		return err
+		return c.makeChange(ctx, newWrite(ns, current, file.changes), programs, func(result *writeResult) error {
+			result.Notes = slices.Concat(file.notes, result.Notes)
+			if file.isNew {
+				warnf("%s is a new namespace", ns)
+			}
+			if isTerminal(os.Stdout) {
+				printPreview(file.diffSummary())
+			}
+			if result.Changed > 0 {
+				printRestarts(programs)
+			}
+			return nil
+		})
 	})
-	if err != nil {
-		return err
-	}
-	result.Notes = slices.Concat(file.notes, result.Notes)
-	if file.isNew {
-		warnf("%s is a new namespace", ns)
-	}
-	if isTerminal(os.Stdout) {
-		printPreview(file.diffSummary())
-	}
-	if result.Changed > 0 {
-		printRestarts(programs)
-	}
-	return c.finishChange(ctx, ns, result, programs)
 }
 
 // diffSummary returns the first lines of the diff that the file causes. It hides passwords, because
@@ -565,12 +561,10 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	result, err := c.submit(ctx, newWrite(ns, current, deletions(found)))
-	if err != nil {
-		return err
-	}
-	printRestarts(programs)
-	return c.finishChange(ctx, ns, result, programs)
+	return c.makeChange(ctx, newWrite(ns, current, deletions(found)), programs, func(*writeResult) error {
+		printRestarts(programs)
+		return nil
+	})
 }
 
 // removeNamespace deletes all keys of a namespace, and then the namespace itself.
@@ -667,18 +661,14 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 	if w.from.isPast() {
 		w.from = preview.version.pin(w.from)
 	}
-	result, err := c.submit(ctx, w)
-	if err != nil {
-		return err
-	}
-	warnSkipped(withoutStrings(result.Left, preview.Left))
-	if result.Changed == 0 {
-		if err := c.checkSkipped(ctx, w, result.Left); err != nil {
-			return err
+	return c.makeChange(ctx, w, programs, func(result *writeResult) error {
+		warnSkipped(withoutStrings(result.Left, preview.Left))
+		result.Notes = withoutStrings(result.Notes, preview.Notes)
+		if result.Changed == 0 {
+			return c.checkSkipped(ctx, w, result.Left)
 		}
-	}
-	result.Notes = withoutStrings(result.Notes, preview.Notes)
-	return c.finishChange(ctx, w.ns, result, programs)
+		return nil
+	})
 }
 
 // confirmChanges asks the user to approve the previewed changes to target.

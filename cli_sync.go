@@ -126,6 +126,11 @@ func parseSyncSpec(arg string, healthy time.Duration) (spec syncSpec, err error)
 	if spec.refs, err = parseArgReferences(words[1], time.Now()); err != nil {
 		return spec, err
 	}
+	for _, ref := range spec.refs { // the server's refusal would only be retried
+		if !validNamespace(ref.ns) {
+			return spec, fmt.Errorf("%q is not a valid namespace", truncate(ref.ns, 100))
+		}
+	}
 	return spec, spec.limits.check(spec.refs)
 }
 
@@ -181,7 +186,7 @@ func newSyncer(spec syncSpec, kube *kubeClient) *syncer {
 	}
 }
 
-// run is the event loop. It returns when ctx ends.
+// run reads the settings, and maintains the object until ctx ends.
 func (s *syncer) run(ctx context.Context, client *apiClient) {
 	connect := retryPolicy{
 		retryable:  func(error) bool { return ctx.Err() == nil },
@@ -206,6 +211,11 @@ func (s *syncer) run(ctx context.Context, client *apiClient) {
 	// otherwise wait for and then count as gone.
 	watcher.id = fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%s %s", s.kube.identity, s.object)))
 	watcher.start(ctx, s.latest, s.statusReports())
+	s.follow(ctx, watcher)
+}
+
+// follow is the event loop. It returns when ctx ends.
+func (s *syncer) follow(ctx context.Context, watcher *layerWatcher) {
 	for next := time.NewTimer(0); ; {
 		select {
 		case change := <-watcher.changes:

@@ -38,6 +38,7 @@ type fakeKubernetes struct {
 	writes   []string       // the objects that requests have changed
 	faults   map[string]int // the status of requests such as "PATCH secrets/web"
 	tokens   []string       // of the requests
+	admit    func()         // if set, runs after each write, as a mutating webhook
 }
 
 func newFakeKubernetes() *fakeKubernetes {
@@ -83,7 +84,9 @@ func (k *fakeKubernetes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusConflict)
 	default:
 		k.writes = append(k.writes, path)
-		k.merge(path, body)
+		if k.merge(path, body); k.admit != nil {
+			k.admit()
+		}
 		json.NewEncoder(w).Encode(k.objects[path])
 	}
 }
@@ -699,6 +702,49 @@ func TestSyncAPIErrors(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestSyncQuietPeriod checks that a burst of changes leads to one write, a second after the last.
+func TestSyncQuietPeriod(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.deploy()
+		watcher := &layerWatcher{changes: make(chan layerChange)}
+		go w.follow(w.t.Context(), watcher)
+		wait := func(d time.Duration) { time.Sleep(d); synctest.Wait() }
+		wait(0)
+		for i := range 15 { // longer than the idle poll
+			watcher.changes <- layerChange{0, w.newLayer(0, fmt.Sprint("B=", i)), make(chan struct{})}
+			wait(999 * time.Millisecond)
+			w.wantState("starting")
+			w.wantWrites()
+		}
+		wait(time.Millisecond)
+		w.wantWrites("secrets/web")
+		w.wantData(kubeData{"B": "14"})
+	})
+}
+
+// TestSyncWebhook checks that data that a webhook has changed fails the change, and restarts nothing.
+func TestSyncWebhook(t *testing.T) {
+	t.Parallel()
+	const web = "deployments/web"
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.deploy(web)
+		w.api.admit = func() { w.put("secrets/web", "data: {INJECTED: eA==}") }
+		w.set("A=2")
+		w.pass()
+		if report := w.wantState("failed: an admission webhook"); report.Revision >= report.Seen {
+			t.Errorf("-wait would take %+v as a success", report)
+		}
+		w.wantWrites("secrets/web", "secrets/web")
+
+		w.api.admit = nil
+		w.pass()
+		w.finish(web)
+		w.wantState("running")
+		w.wantData(kubeData{"A": "2"})
+	})
 }
 
 // TestSyncResumes checks that a workload that sync has never seen is restarted even if sync exits

@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -391,9 +392,72 @@ func TestWaitInterrupted(t *testing.T) {
 			if cmd.Wait(); cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" {
 				t.Errorf("got %v, want status 1 and LEVEL restored", cmd.ProcessState)
 			}
-			_, result, _ := strings.Cut(stderr.String(), "rolling back, which another signal would prevent\n")
+			_, result, _ := strings.Cut(stderr.String(), "rolling back any change, which another signal would prevent\n")
 			mustContain(t, result, "interrupted", "rolled back in revision")
 		})
+	}
+}
+
+// TestWriteInterrupted sends a signal while the first write is on its way.
+func TestWriteInterrupted(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for _, line := range []string{"set NS LEVEL=2", "rm NS LEVEL", "copy NS-next NS -y", "apply NS.env NS-next.env -y"} {
+		verb, _, _ := strings.Cut(line, " ")
+		t.Run(verb, func(t *testing.T) {
+			t.Parallel()
+			ns, proxy := "write-interrupted-"+verb, newNodeProxy(t, n)
+			n.put(t, ns, "LEVEL", "1")
+			n.put(t, ns+"-next", "LEVEL", "3")
+			written, proceed := make(chan bool, 10), make(chan bool)
+			respond := sync.OnceFunc(func() { close(proceed) })
+			defer respond()
+			url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+				if isMutatingRequest(r.Method, r.URL.Query()) {
+					written <- true
+					<-proceed
+				}
+				proxy.ServeHTTP(w, r)
+			})
+			s := newShell(t, adminKey, &node{url: url})
+			svc := s.prepareService()
+			svc.cmd = s.command(strings.Fields(strings.ReplaceAll(line, "NS", ns) + " -wait 1h -rollback")...)
+			s.replaceFile(ns+".env", "LEVEL=2\n")
+			s.replaceFile(ns+"-next.env", "LEVEL=2\n")
+			svc.start()
+			eventually(t, waitTimeout, func() error {
+				if len(written) == 0 {
+					return fmt.Errorf("no write; stderr: %s", svc.errorOutput())
+				}
+				return nil
+			})
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			svc.waitForStderr("rolling back any change")
+			respond()
+
+			if svc.cmd.Wait(); svc.cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" || len(written) != 2 {
+				t.Errorf("got %v after %d writes, want status 1, one change and its rollback", svc.cmd.ProcessState, len(written))
+			}
+			svc.waitForStderr("rolled back in revision")
+		})
+	}
+}
+
+// TestWaitForSyncedObject checks that -wait waits until sync has seen a change, even if it restarts
+// nothing, but never for a job.
+func TestWaitForSyncedObject(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "wait-synced"
+	n.put(t, ns, "LEVEL", "1")
+	for id, name := range []string{"secret/db@shop", "bash@pc"} {
+		newRawConn(t, n).send("GET", keyPath(ns, "awaited")+"?wait=5m", "",
+			"Confman-Running", fmt.Sprintf(`{"id":"%d","revision":1,"seen":1,"state":"next-start","name":%q}`, id, name))
+	}
+	s := newShell(t, adminKey, n)
+	s.waitForPrograms(ns, "(?s)bash@pc.*secret/db")
+	code, _, stderr := s.run("", "set", ns, "LEVEL=2", "-wait", "1ms")
+	if code != 1 || !strings.HasSuffix(stderr, "0 of 1 programs up to date; pending: secret/db@shop\n") {
+		t.Errorf("got status %d and %q, want only the object pending", code, stderr)
 	}
 }
 
