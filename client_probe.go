@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 )
 
@@ -22,8 +24,15 @@ func isProbeURL(target string) bool {
 
 // checkProbeURL returns an error if a URL can never be probed.
 func checkProbeURL(target string) error {
-	if u, err := url.Parse(target); err != nil || u.Hostname() == "" {
+	u, err := url.Parse(target)
+	if err != nil || u.Hostname() == "" || strings.HasSuffix(u.Host, ":") {
 		return errors.New("expected a URL such as http://127.0.0.1:8080/health; is a shell variable unset?")
+	}
+	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16); err != nil || port == 0 {
+		return errors.New("the port must be 1 to 65535")
+	}
+	if strings.Contains(target, " ") {
+		return errors.New("a URL cannot contain spaces, and is not run in a shell")
 	}
 	return nil
 }

@@ -267,8 +267,7 @@ func (s *supervisor) installCurrent() error {
 			return err
 		}
 		warnf("%v; using the previous settings until the next change", err)
-		s.rollBack()
-		s.fail(func(int) string { return err.Error() })
+		s.reject(err.Error())
 	}
 }
 

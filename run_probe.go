@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"os/signal"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -30,15 +31,30 @@ type healthProbe struct {
 
 func (o *runOptions) registerProbe(f *flag.FlagSet) {
 	f.Func("probe", "count a service as running only once this `check` passes: a URL or a shell command", func(target string) error {
-		o.probe = &healthProbe{target: strings.TrimSpace(target)}
-		switch {
-		case o.probe.target == "":
-			return errors.New("expected a URL or a command; is a shell variable unset?")
-		case isProbeURL(o.probe.target):
-			return checkProbeURL(o.probe.target)
+		if o.probe != nil {
+			return errors.New("only one check is allowed; combine them in a shell command")
 		}
-		return nil
+		o.probe = &healthProbe{target: strings.TrimSpace(target)}
+		return checkProbeTarget(o.probe.target)
 	})
+}
+
+// addressPattern matches the start of an address that is not a command, as in "localhost:8080" and
+// "tcp://db".
+var addressPattern = regexp.MustCompile(`(?i)^(([-.\w]*|\[[:\w]+]):\d|\w{2,}:/|(https?|localhost|[\d.]{7,})/)`)
+
+// checkProbeTarget rejects a value of -probe that could never pass. Under -rolling, every instance
+// would count as failing, and so take a bad change immediately.
+func checkProbeTarget(target string) error {
+	switch {
+	case target == "" || target[0] == '-':
+		return errors.New("expected a URL or a command; is a shell variable unset?")
+	case isProbeURL(target):
+		return checkProbeURL(target)
+	case addressPattern.MatchString(target):
+		return errors.New("a URL must start with http:// or https://")
+	}
+	return nil
 }
 
 // check makes one attempt. env holds the application's variables.
@@ -168,10 +184,7 @@ func (h *healthState) stopJudging() {
 // receiveVerdict acts on a verdict of judgeHealth.
 func (s *supervisor) receiveVerdict(err error) {
 	if err != nil && s.wasHealthy && len(s.fallbacks) > 0 {
-		rejected := s.current
-		s.rollBack()
-		s.fail(func(int) string { return err.Error() })
-		s.notices.add("%v after %s; using the previous settings until the next change", err, rejected.describeChange(s.current, s.namespaces))
+		s.notices.add("%v after %s; using the previous settings until the next change", err, s.reject(err.Error()))
 		if s.inPlace {
 			s.restoreInPlace()
 		} else {
@@ -187,6 +200,9 @@ func (s *supervisor) receiveVerdict(err error) {
 	}
 	// The change may be part of a repair, and the earlier settings are not known to work.
 	s.notices.add("%v; keeping the current settings, and probing until it passes", err)
+	if s.rolling {
+		s.notices.add("until then, this instance takes every change without waiting for its turn")
+	}
 	s.onProbation, s.unhealthy, s.fallbacks = false, err, nil
 }
 
@@ -209,7 +225,7 @@ func (s *supervisor) passProbation() {
 }
 
 // probeBeforeChange sets wasHealthy. It returns false if the change must be postponed, because a
-// signal has asked the supervisor to exit.
+// signal has asked the supervisor to exit, or because the application is not up yet.
 func (s *supervisor) probeBeforeChange() bool {
 	if time.Since(s.probedAt) < time.Second { // changes are further apart, so it was for this one
 		return true
@@ -218,7 +234,10 @@ func (s *supervisor) probeBeforeChange() bool {
 	if s.probe != nil {
 		ctx, stop := signal.NotifyContext(context.Background(), s.stopSignals()...)
 		defer stop()
-		if err = s.probe.check(ctx, s.current.commandEnv()); ctx.Err() != nil {
+		err = s.probe.check(ctx, s.current.commandEnv())
+		// A new instance that counted as failing would skip the queue.
+		isComingUp := err != nil && s.rolling && s.onProbation && s.probedAt.IsZero()
+		if isComingUp || ctx.Err() != nil {
 			s.postponeUpdate(time.Second)
 			return false
 		}

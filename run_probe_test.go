@@ -187,6 +187,25 @@ func TestRunProbe(t *testing.T) {
 	})
 }
 
+func TestProbeTarget(t *testing.T) {
+	t.Parallel()
+	for want, targets := range map[string][]string{
+		"<nil>": {"http://localhost", "HTTPS://[::1]:8443/a?b=c%20d", "curl -f localhost:8080", "/bin/check", "./check:1",
+			"http :8080/health", "httping", "PORT=:80 check", ": && true", "[ -e up ]", `C:\check.exe`, "C:/check.exe"},
+		"must start with": {"localhost:8080/health", "127.0.0.1:8080", ":8080/health", "[::1]:80", "127.0.0.1/health",
+			"localhost/health", "tcp://db:5432", "htp://web", "http:/web", "http//web"},
+		"unset":  {"", "-healthy", "http://", "http://web:/health", "http://web:$PORT/health"},
+		"port":   {"http://web:0", "http://web:80800/health"},
+		"spaces": {"http://web/health || exit 1"},
+	} {
+		for _, target := range targets {
+			if got := fmt.Sprint(checkProbeTarget(target)); !strings.Contains(got, want) {
+				t.Errorf("%q: got %s, want %s", target, got, want)
+			}
+		}
+	}
+}
+
 func TestProbeFlag(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]string{
@@ -196,6 +215,8 @@ func TestProbeFlag(t *testing.T) {
 		"-probe true -healthy 1s -file a.env web": "service, 1s",
 		"-file a.json web":                        "service, 0s",
 		"-probe true -once web -- app":            "-once is for a job",
+		"-probe true -probe false web -- app":     "only one check",
+		"-probe -rolling web -- app":              "shell variable unset",
 		"-probe= web -- app":                      "shell variable unset",
 		"-probe http://:8080/ web -- app":         "shell variable unset",
 	} {

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -291,6 +292,53 @@ func TestRunRollingNeedsList(t *testing.T) {
 	svc.checkNotes("1", "exiting", "2")
 	isBroken.Store(false)
 	svc.waitForNote("3")
+}
+
+// TestNewInstanceIsNotFailing checks that an instance that is not up yet postpones a change. As one
+// that is failing, it would skip the queue.
+func TestNewInstanceIsNotFailing(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		probe, want string
+		hasVerdict  bool
+	}{
+		{probe: "false", want: "postponed"},
+		{probe: "true", want: "healthy"},
+		{probe: "false", want: "failing", hasVerdict: true},
+	} {
+		s := &supervisor{runOptions: runOptions{rolling: true, probe: &healthProbe{target: test.probe}}}
+		s.current, s.onProbation = layers{{}}, !test.hasVerdict
+		got := "failing"
+		if !s.probeBeforeChange() && s.isUpdatePending() {
+			got = "postponed"
+		} else if s.wasHealthy {
+			got = "healthy"
+		}
+		if got != test.want {
+			t.Errorf("%+v: got %s", test, got)
+		}
+	}
+}
+
+// TestReportsAfterReplacement checks that the revisions of a server that has been replaced neither
+// stall a rollout nor count as a success.
+func TestReportsAfterReplacement(t *testing.T) {
+	t.Parallel()
+	old, latest := layers{{ETag: `"90"`}}, layers{{ETag: `"5"`}}
+	for name, prepare := range map[string]func(*supervisor){
+		"queued":  func(s *supervisor) { s.rolling, s.queued = true, true },
+		"crashed": func(s *supervisor) { s.failures = []string{"exit status 1"} },
+		"failed its probe": func(s *supervisor) {
+			s.probe, s.passed, s.current, s.unhealthy = &healthProbe{}, old, latest, errors.New("sick")
+		},
+	} {
+		s := &supervisor{settingsState: settingsState{current: old, latest: latest}}
+		prepare(s)
+		report := s.newReports()[0]
+		if r := newRollout([]runningProgram{{programReport: report}}, nil, 5); !r.isUnsuccessful() || max(report.Seen, report.Revision) > 5 {
+			t.Errorf("%s: got %+v, which is not behind revision 5", name, report)
+		}
+	}
 }
 
 // TestPendingChange checks which layers count as changed, and which changes as a return.

@@ -194,15 +194,20 @@ func (s *supervisor) run() error {
 			}
 			return nil
 		case failedProbation:
-			rejected := s.current
-			s.rollBack()
-			s.fail(func(int) string { return err.Error() })
 			warnf("the program failed with %v within %v of receiving %s; using the previous settings until the next change",
-				err, s.probation, rejected.describeChange(s.current, s.namespaces))
+				err, s.probation, s.reject(err.Error()))
 		default:
 			return err
 		}
 	}
+}
+
+// reject rolls the current settings back, and returns a description of the change that has failed.
+func (s *supervisor) reject(reason string) string {
+	rejected := s.current
+	s.rollBack()
+	s.fail(func(int) string { return reason })
+	return rejected.describeChange(s.current, s.namespaces)
 }
 
 // reasonExited is the only reason for a failure that leaves a service stopped.
@@ -211,12 +216,8 @@ const reasonExited = "exited with status 0"
 // reportEarlyExit reports the failure of a service that has exited with status 0 on probation. It is
 // not restarted, so a rollout would otherwise only see it disappear.
 func (s *supervisor) reportEarlyExit() {
-	rejected := s.current
-	s.rollBack()
-	s.fail(func(int) string { return reasonExited })
 	warnf("the program exited with status 0 within %v of receiving %s; reporting the change as failed",
-		s.probation, rejected.describeChange(s.current, s.namespaces))
-
+		s.probation, s.reject(reasonExited))
 	s.updateTimer, s.queued = nil, false
 	s.watcher.finish(s.newReports())
 }
@@ -590,9 +591,7 @@ func (s *supervisor) newReports() []programReport {
 	for i := range reports {
 		r := &reports[i]
 		if r.State == stateFailed && s.probe != nil { // staying up is not enough to be good
-			if r.Revision = 0; s.passed != nil {
-				r.Revision = s.passed[i].revision()
-			}
+			r.Revision = s.revisionOf(s.passed, i)
 		}
 		if r.State == stateRunning && s.stale != nil {
 			r.Reason = s.stale[i]

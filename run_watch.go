@@ -261,9 +261,9 @@ func (s *settingsState) fail(reason func(index int) string) {
 func (s *settingsState) reports(status programReport) (reports []programReport) {
 	for i := range s.latest {
 		report := status
-		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
+		report.Revision, report.Seen = s.revisionOf(s.current, i), s.latest[i].revision()
 		if report.State == stateFailed {
-			report.Revision = s.lastGood()[i].revision()
+			report.Revision = s.revisionOf(s.lastGood(), i)
 			if s.failures != nil {
 				report.Reason = s.failures[i]
 			}
@@ -271,4 +271,13 @@ func (s *settingsState) reports(status programReport) (reports []programReport) 
 		reports = append(reports, report)
 	}
 	return reports
+}
+
+// revisionOf returns the revision to report for one layer of ls, which may be nil. One that is ahead
+// of the server is from a server that has been replaced, and would count as having every change.
+func (s *settingsState) revisionOf(ls layers, index int) uint64 {
+	if latest := s.latest[index].revision(); ls == nil || latest != 0 && ls[index].revision() > latest {
+		return 0
+	}
+	return ls[index].revision()
 }
