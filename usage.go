@@ -52,6 +52,7 @@ func (c *request) markRead(ns string) {
 // recordUse records a request that was not rejected, given the status of its response.
 func (c *request) recordUse(status int) {
 	switch {
+	case c.caller.keys == nil: // not authenticated, perhaps because the node is still starting
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusTooManyRequests:
 	case (status/100 == 2 || status == http.StatusNotModified) && c.r.Method != http.MethodHead:
 		c.s.node.usage.record(c.caller, c.read, c.clientAddr(), time.Now())
@@ -117,9 +118,6 @@ func newUsageLog() *usageLog {
 // record records that a caller used their API keys, and read the given namespaces from an address.
 // A token's read is attributed to each API key that allowed it.
 func (u *usageLog) record(who caller, namespaces []string, address string, now time.Time) {
-	if len(who.keys) == 0 {
-		return
-	}
 	now = now.UTC()
 	u.mu.Lock()
 	defer u.mu.Unlock()
