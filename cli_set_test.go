@@ -606,7 +606,11 @@ func TestConcurrentWrite(t *testing.T) {
 				}
 			})
 			s.env = append(s.env, "CONFMAN_URL="+proxy.url)
-			code, out := s.runInTerminal(replyTo("[y/N] ", "y\n"), strings.Fields(expand(tc.line))...)
+			reply := replyTo("[y/N] ", "y\n")
+			if strings.HasPrefix(tc.line, "import") { // it starts again, and offers to replace the new secret
+				reply = replyTo("Replace them? [y/n] ", "n\n")
+			}
+			code, out := s.runInTerminal(reply, strings.Fields(expand(tc.line))...)
 
 			got := n.get(t, target, key).Value
 			isSet := strings.HasPrefix(tc.line, "set") && tc.value == secret

@@ -348,8 +348,10 @@ func TestOfferEncryption(t *testing.T) {
 	s.mustRun("backup", "all.backup")
 	checkNoPlaintext(t, c.dir, s.dir)
 
-	// Declining stores the value unencrypted, and later changes do not prompt.
+	// Declining stores the value unencrypted. The next change prompts again, because the stored value
+	// may have been a placeholder.
 	s.wantInTerminal(0, "1 changed", replyTo("[Y/n]", "n\n"), "set", "shop", "OTHER_PASS=visible")
+	s.wantInTerminal(0, prompt, decline, "set", "shop", "OTHER_PASS=visible2")
 	wantNoPrompt("", "set", "shop", "OTHER_PASS=visible2")
 
 	// An existing namespace may have applications without a private key, so there is no default.
