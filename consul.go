@@ -242,6 +242,7 @@ func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	c.rev = res.revision // for the log; Consul's API has no Confman-Revision
 	if res.entry != nil {
 		c.markRead(c.ns)
 	}

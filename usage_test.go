@@ -190,7 +190,7 @@ func TestReaders(t *testing.T) {
 	for _, n := range c.nodes {
 		log += n.logOutput()
 	}
-	logged := found(log, `msg=request .* principal=(\w+) revision=\d+ source=127.0.0.1 namespace=\S*shop key=`)
+	logged := found(log, `msg=request .* principal=(\w+) revision=[1-9]\d* source=127.0.0.1 namespace=\S*shop key=`)
 	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "key", "past", "search"}) {
 		t.Errorf("the logs have reads by %q, want one for each response with values", logged)
 	}
