@@ -10,6 +10,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
@@ -21,6 +23,31 @@ import (
 	"testing"
 	"time"
 )
+
+// consoleRuns counts the runs of each test, and laterClusters holds a cluster for each run after the
+// first. The lock of suite guards both.
+var (
+	consoleRuns   = map[string]int{}
+	laterClusters = map[int]*cluster{}
+)
+
+// consoleCluster is sharedCluster, except that each round of -count gets a new one, because these
+// tests expect their namespaces to have no history. A test may call it only once.
+func consoleCluster(t *testing.T) *cluster {
+	t.Helper()
+	c := sharedCluster(t)
+	suite.Lock()
+	defer suite.Unlock()
+	consoleRuns[t.Name()]++
+	run := consoleRuns[t.Name()]
+	if run == 1 {
+		return c
+	}
+	if laterClusters[run] == nil {
+		laterClusters[run] = startCluster(&suite, 3, stableLeader)
+	}
+	return laterClusters[run].forTest(t)
+}
 
 // A browser is a headless Chromium process.
 type browser struct {
@@ -252,7 +279,8 @@ func (t *tab) handleEvent(m devtoolsMessage) {
 	case "Runtime.consoleAPICalled":
 		what = fmt.Sprint("console.", e.Type, " ", e.Args)
 	case "Network.requestWillBeSent":
-		if u, err := url.Parse(e.Request.Url); err != nil || u.Host != t.host && u.Scheme != "blob" {
+		// Chromium loads the icon of a date field from a data: URL.
+		if u, err := url.Parse(e.Request.Url); err != nil || u.Host != t.host && u.Scheme != "blob" && u.Scheme != "data" {
 			what = "a request to " + e.Request.Url
 		}
 	}
@@ -529,6 +557,81 @@ func (t *tab) paste(text string) {
 	}
 }
 
+// visitTaskViews fills an isolated node, and calls check on each view of applications, sharing,
+// promotion and API keys.
+func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
+	t.Helper()
+	const from, to = "pay-staging", "pay-production"
+	if n.request(t, "GET", "/api/v1/namespaces/"+to, "").status != http.StatusOK {
+		s := newShell(t, adminKey, n)
+		n.put(t, namesNamespace, "...rule/pay-*/hosts", s.newAgeKey("hosts.key"))
+		n.patch(t, from, `{"API_URL":"https://sandbox.example.com/v2","debug":false,"server/port":8080,"retries":3}`)
+		n.request(t, "PATCH", "/api/v1/config/"+from+"?seal", `{"API_TOKEN":"a","DB_PASSWORD":"b"}`)
+		n.patch(t, to, `{"debug":"false","server/port":80,"management/endpoints/web/exposure/include":"health"}`)
+		n.request(t, "PATCH", "/api/v1/config/"+to+"?seal", `{"DB_PASSWORD":"c"}`)
+		n.put(t, namesNamespace, "...rule/pay-*/ana", s.newAgeKey("ana.key"))
+		var issued issuedKey
+		json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/pay-server", `{"role":"reader","namespaces":["pay-*"],"reads":["common"]}`).body, &issued)
+		for i, state := range []string{stateRunning, stateWaiting, stateFailed} {
+			report := programReport{ID: state, Name: fmt.Sprint("node@pay-", i), State: state, Revision: n.get(t, to, "debug").Revision}
+			report.Reason = map[string]string{stateFailed: "the probe returned status 503", stateWaiting: "waiting for node@pay-2"}[state]
+			keepReporting(t, n, issued.Key, to, report)
+		}
+	}
+
+	p.visit("#/")
+	p.waitText("1 failed", "tbody")
+	check("failure at home")
+	for _, view := range []string{"#/-/applications/" + to, "#/-/applications/" + from, "#/" + to + "/DB_PASSWORD", "#/" + to + "/server.port"} {
+		p.visit(view)
+		check(view)
+	}
+	p.visit("#/-/sharing/" + to)
+	p.waitText("pay-server", "#readers")
+	check("sharing")
+	p.visit("#/-/service/pay")
+	check("matrix with a failure")
+	p.click("Select all")
+	p.click("Promote…")
+	p.waitText("Adjust each value", "#dialog")
+	check("promotion")
+	p.closeDialog()
+
+	p.visit("#/-/access")
+	check("API keys")
+	p.click("Revoke pay-server")
+	p.waitText(to, "#reads")
+	check("revoking")
+	p.closeDialog()
+	p.click("New API key")
+	p.fill("API key name", fmt.Sprint("web-", p.evalString("innerWidth")))
+	p.fill("Allowed namespaces", to+", shpo")
+	p.choose("Expires", "date")
+	p.choose("Last day", "2101-01-01")
+	check("new API key")
+	p.click("Review")
+	p.click("Create")
+	p.waitText("confman share -always " + to)
+	check("next steps")
+	p.closeDialog()
+}
+
+// keepReporting sends the report of an application until the test ends.
+func keepReporting(t *testing.T, n *node, key, ns string, report programReport) {
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		for ctx := t.Context(); ctx.Err() == nil; time.Sleep(time.Second) {
+			r, _ := http.NewRequestWithContext(ctx, "GET", n.url+"/api/v1/config/"+ns+"?wait=1ms", nil)
+			r.Header = http.Header{"X-Api-Key": {key}, "Confman-Running": {report.header()}}
+			if response, err := http.DefaultClient.Do(r); err == nil {
+				io.Copy(io.Discard, response.Body)
+				response.Body.Close()
+			}
+		}
+	})
+}
+
 // TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
 func TestConsoleAccessibility(t *testing.T) {
 	t.Parallel()
@@ -584,14 +687,17 @@ func TestConsoleAccessibility(t *testing.T) {
 	p.closeDialog()
 	p.click("account and help")
 	audit("help")
+	p.closeDialog()
+	p.click("Discard")
+	visitTaskViews(t, p, n, audit)
 }
 
 // TestConsoleKeyboard checks that the web UI can be used without a mouse.
 func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, dev, prod := c.nodes[0], "console-keyboard-dev", "console-keyboard-prod"
-	n.patch(t, dev, `{"a/one":"alpha","b":"beta","c":"gamma-ray"}`)
+	n.patch(t, dev, `{"a/one":"alpha","a/two":"","b":"beta","c":"gamma-ray"}`)
 	n.patch(t, prod, `{"a/one":"alpha"}`)
 	p := b.openSignedIn(n, adminKey, "")
 	focused := func(label string) {
@@ -612,7 +718,7 @@ func TestConsoleKeyboard(t *testing.T) {
 	c.nodes[1].put(t, dev, "b", "news")
 	p.waitText("news")
 	focused("b")
-	p.press("k", "k", "Enter")
+	p.press("k", "k", "k", "Enter")
 	p.waitKeys("a/ b c")
 	p.press("Enter", "j", "e")
 	focused("Value")
@@ -647,10 +753,12 @@ func TestConsoleKeyboard(t *testing.T) {
 	p.waitHash("#/-/service/console-keyboard")
 	p.press("j", "ArrowRight")
 	focused(prod + "/a/one")
-	p.press("Tab")
+	p.press("j", "Tab")
 	focused("Select b")
 	p.press(" ", "j", "x", "a")
 	focused("Promote from")
+	p.press("Ctrl+Enter")
+	focused("Value of b")
 	p.save()
 	checkValues(t, n, prod, map[string]string{"b": "news", "c": "gamma-ray"})
 	p.waitFor(`!document.activeElement.closest('#selection')`)
@@ -737,6 +845,9 @@ func TestConsoleLayout(t *testing.T) {
 		p.fill("Value", "short")
 		p.review()
 		check("review")
+		p.closeDialog()
+		p.click("Discard")
+		visitTaskViews(t, p, n, check)
 	}
 
 	// A matrix with many environments scrolls sideways.

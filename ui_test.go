@@ -23,7 +23,7 @@ import (
 // out.
 func TestConsoleSignIn(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	p := b.open(c.nodes[0], "", 1280, 800)
 	p.allowErrors("401")
 	p.waitFor(`document.activeElement.ariaLabel === 'API key'`)
@@ -74,7 +74,7 @@ func TestConsoleSignIn(t *testing.T) {
 // and that it also triggers the "Stay signed in" prompt.
 func TestConsoleSignInLink(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), sharedCluster(t).nodes[0]
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
 	var created struct{ Key string }
 	if err := json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/console-link", `{"role":"reader"}`).body, &created); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func TestConsoleSignInLink(t *testing.T) {
 // TestConsoleWrites creates, edits, restores and deletes a setting.
 func TestConsoleWrites(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.followers()[0], "console-writes"
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/db/pool")
 	p.fill("Value", "twenty")
@@ -173,7 +173,7 @@ func TestConsoleWrites(t *testing.T) {
 // TestConsoleMatrix finds the keys that production lacks, promotes them, and edits a cell.
 func TestConsoleMatrix(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), sharedCluster(t).nodes[0]
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
 	const dev, staging, prod = "console-matrix-dev", "console-matrix-staging", "console-matrix-production"
 	n.patch(t, dev, `{"HOST":"dev","PORT":80,"GIFTS":true}`)
 	n.patch(t, staging, `{"HOST":"staging","PORT":80,"GIFTS":true,"AGE_RECIPIENTS":"`+newShell(t, adminKey, n).newAgeKey("age.key")+`"}`)
@@ -194,6 +194,7 @@ func TestConsoleMatrix(t *testing.T) {
 	p.waitText("Promote from "+staging+" to "+prod+" PRODUCTION", ".dialog-header")
 	p.waitText("confman copy " + staging + " " + prod + " TOKEN")
 	p.waitText("so left unchanged: LEGACY")
+	p.click("Review")
 	p.click("Save in production")
 	p.waitSaved()
 	p.waitKeys("LEGACY TOKEN")
@@ -246,7 +247,7 @@ func TestConsoleMatrix(t *testing.T) {
 // are saved as one revision with their types.
 func TestConsoleEditors(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), sharedCluster(t).leader(), "console-ruled"
+	b, n, ns := openBrowser(t), consoleCluster(t).leader(), "console-ruled"
 	n.patch(t, ns, `{"db/pool":20,"DEBUG":"false","LEVEL":"info","NAME":"abc","BIG":1,"JSON":{"a":1}}`)
 	n.request(t, "PUT", keyPath(ns, "FILE")+"?raw&type=yaml", "a: 1\n")
 	n.patch(t, "console.rules", `{"RULES_FOR":"console-ruled","DB_POOL":"1..100","DEBUG":"true|false","LEVEL":"debug|info|warn","NAME":"[a-z]+"}`)
@@ -315,7 +316,7 @@ func TestConsoleEditors(t *testing.T) {
 // TestConsoleConflict checks that concurrent edits are detected and that neither is lost silently.
 func TestConsoleConflict(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-conflict"
 	n.put(t, ns, "file", "one\ntwo\nthree\nfour\nfive\n")
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/file")
@@ -366,7 +367,7 @@ func TestConsoleConflict(t *testing.T) {
 // TestConsoleTimeTravel browses past revisions, compares them with the present and restores values.
 func TestConsoleTimeTravel(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-past"
 	n.patch(t, ns, `{"a":1,"b":2,"c":3,"d":4}`)
 	first := n.lastEvent(t, ns).Revision
@@ -447,7 +448,7 @@ func TestConsoleTimeTravel(t *testing.T) {
 // TestConsoleRevert checks that a temporary change reverts automatically unless the user keeps it.
 func TestConsoleRevert(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-revert"
 	n.put(t, ns, "level", "info")
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/level")
@@ -535,7 +536,7 @@ func TestConsoleRedact(t *testing.T) {
 // is reported after saving, and that a temporary change is undone if an application fails.
 func TestConsoleRollout(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-programs"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes[1])
@@ -562,7 +563,7 @@ func TestConsoleRollout(t *testing.T) {
 	p.click("15 min")
 	p.evalString(`(realFetch => {
 		const responses = [() => Promise.reject(new TypeError()), () => Response.json({items: []}, {headers: {'Confman-Node': 'node1'}})]
-		window.fetch = async (url, init) => url.includes('/programs') && responses.length ? responses.shift()() : realFetch(url, init)
+		window.fetch = async (url, init) => /namespaces.*programs/.test(url) && responses.length ? responses.shift()() : realFetch(url, init)
 	})(fetch), 0`)
 	p.click("Save")
 	p.waitText("failed: exit status 3. Revision", "#notices")
@@ -635,7 +636,7 @@ func TestConsoleClicks(t *testing.T) {
 // its scroll position, and that the table of a large namespace loads and folds.
 func TestConsoleHistory(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-changes"
 	n.patch(t, ns, `{"a":1,"b":1,"c":1}`)
 	n.put(t, ns, "a", "2")
@@ -656,7 +657,7 @@ func TestConsoleHistory(t *testing.T) {
 	p.click("Folder sku/")
 	p.waitKeys("a b c sku/")
 	p.fill("Filter by key or value", "1199")
-	p.waitKeys("sku/ sku/1199")
+	p.waitKeys("sku/1199")
 
 	p.visit("#/-/history/" + ns)
 	p.click("Load older changes")
@@ -693,7 +694,7 @@ func TestConsoleHistory(t *testing.T) {
 // invalid URL.
 func TestConsoleDrafts(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-typed"
 	n.put(t, ns, "a", "1")
 	key := c.putAPIKey(ns, `{"role":"admin","principal":"ops@test"}`)
@@ -746,7 +747,7 @@ func TestConsoleDrafts(t *testing.T) {
 // results.
 func TestConsoleSearch(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), sharedCluster(t).nodes[0]
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
 	n.put(t, "console-find", "db/host", "db3.internal")
 	n.put(t, "console-find", "db/port", "5432")
 	n.request(t, "PUT", keyPath("console-find-other", "url")+"?comment=for+Black+Friday", `{"value":"http://db3.internal/"}`)
@@ -781,7 +782,7 @@ func TestConsoleSearch(t *testing.T) {
 // TestConsoleCommonTasks imports, renames, copies and deletes settings.
 func TestConsoleCommonTasks(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), sharedCluster(t).nodes[0], "console-tasks"
+	b, n, ns := openBrowser(t), consoleCluster(t).nodes[0], "console-tasks"
 	for _, width := range []int{1280, 390} {
 		ns := fmt.Sprint(ns, width)
 		p := b.openAtWidth(n, adminKey, "", width)
@@ -852,39 +853,435 @@ func TestConsoleCommonTasks(t *testing.T) {
 	}
 }
 
-// TestConsoleAPIKeys creates and revokes an API key.
+// TestConsoleAPIKeys creates an API key, uses it as the web UI suggests, edits it and revokes it.
 func TestConsoleAPIKeys(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
-	p := b.openSignedIn(c.nodes[0], adminKey, "")
+	b, c := openBrowser(t), startCluster(t, 3)
+	n := c.nodes[0]
+	n.put(t, "shop-dev", "GREETING", "hello")
+	n.put(t, "common", "a", "1")
+	checkPolicy := func(want string) (expiry time.Time) {
+		t.Helper()
+		var list struct{ Items []keyInfo }
+		if err := json.Unmarshal(c.leader().request(t, "GET", "/api/v1/keys?consistent", "").body, &list); err != nil {
+			t.Fatal(err)
+		}
+		key := list.Items[slices.IndexFunc(list.Items, func(k keyInfo) bool { return k.Name == "web" })]
+		if got := fmt.Sprintf("%s %q %q", key.Role, []string(key.Namespaces), []string(key.Reads)); got != want {
+			t.Errorf("got the policy %s, want %s", got, want)
+		}
+		expiry, _ = key.expiry()
+		return expiry
+	}
+
+	p := b.openSignedIn(n, adminKey, "")
 	p.click("Access")
 	p.waitText("in the configuration file")
 	p.click("New API key")
-	p.fill("API key name", "console keys")
+	p.fill("API key name", "a space")
 	p.waitText("The name may contain only")
-	p.fill("API key name", "console-keys")
-	p.fill("Allowed namespaces", "console-*")
+	p.fill("API key name", "web")
+	p.press("Enter") // an empty list does not mean all namespaces
+	p.waitFor(`document.activeElement.ariaLabel === 'Allowed namespaces'`)
+	p.fill("Allowed namespaces", "shop-*, shpo-dev")
+	p.waitText("No namespace matches shpo-dev yet")
+	p.fill("Allowed namespaces", "shop-*")
+	p.choose("Role", "admin")
+	p.choose("Expires", "90")
+	p.fill("Additional read-only namespaces", "common")
 	p.press("Enter")
-	p.waitText("Read access to console-*", "#dialog")
+	p.waitText("Read-write access to shop-* Read access to common Expires on", "#dialog")
 	p.click("Create")
 	p.waitText("Copy it now")
-	key := p.evalString(`document.querySelector('#dialog pre').innerText`)
+	blocks := strings.Split(p.evalString(`[...document.querySelectorAll('#dialog pre')].map(e => e.innerText).join('|')`), "|")
+	key, link, share, run := blocks[0], blocks[1], blocks[3], blocks[4]
 	c.waitKeyKnown(key, true)
+	expiry := checkPolicy(`admin ["shop-*"] ["common"]`)
+	if days := time.Until(expiry).Hours() / 24; days < 89 || days > 90 {
+		t.Errorf("the API key expires in %.1f days, want 90", days)
+	}
+	if !strings.HasSuffix(link, "/#key="+key) || !strings.Contains(share, "confman share shop-dev web age1") ||
+		!strings.HasSuffix(run, "CONFMAN_KEY="+key+"\nconfman run shop-dev -- ./server") {
+		t.Errorf("got the next steps %q", blocks[1:])
+	}
 	p.click("Done")
-	p.click("Revoke console-keys")
+	p.waitText("web admin Read-write access to shop-* Read access to common no use recorded", "tbody")
+
+	// A use through another node counts.
+	newShell(t, key, c.nodes[1]).mustRun("get", "shop-dev")
+	p.visit("#/")
+	p.visit("#/-/access")
+	p.waitFor(`[...document.querySelectorAll('tbody tr')].some(e => /^web/.test(e.innerText) && e.querySelector('time'))`)
+
+	// An edit keeps the expiry and the secret, and does not overwrite a concurrent one.
+	p.allowErrors("404", "412")
+	p.click("Edit web")
+	p.choose("Role", "reader")
+	p.choose("Scope", "all")
+	p.click("Review")
+	p.waitText("After Read access to all namespaces", "#dialog")
+	p.confirm()
+	if got := checkPolicy(`reader [] []`); !got.Equal(expiry) {
+		t.Errorf("the edit changed the expiry from %v to %v", expiry, got)
+	}
+	c.waitKeyKnown(key, true)
+	p.waitText("web reader", "tbody")
+	p.click("Edit web")
+	p.choose("Expires", "date")
+	p.choose("Last day", "2001-01-01")
+	p.waitText("This day is in the past")
+	p.choose("Last day", "2101-01-01")
+	p.click("Review")
+	p.waitText("Expires on Jan 1, 2101")
+	n.request(t, "PUT", "/api/v1/keys/web", `{"role":"reader","namespaces":["common"]}`)
+	p.click("Save")
+	p.waitText("Nothing was changed", "#dialog")
+	checkPolicy(`reader ["common"] []`)
+	p.closeDialog()
+
+	p.click("Revoke web")
 	p.waitText("stops working immediately")
-	p.allowErrors("404")
+	p.waitText("shop-dev", "#reads")
 	p.evalString(`(realFetch => { window.fetch = async (url, init) => { if (init?.method === 'DELETE') await realFetch(url, init); return realFetch(url, init) } })(fetch), 0`)
 	p.confirm()
-	p.waitGone("console-keys")
+	p.waitGone("web reader")
 	c.waitKeyKnown(key, false)
+
+	// While a node is down, an API key that seems unused may not be.
+	c.putAPIKey("idle", `{"role":"reader"}`)
+	down := c.followers()[0]
+	if down == n {
+		down = c.followers()[1]
+	}
+	down.kill()
+	p.visit("#/")
+	p.visit("#/-/access")
+	p.waitText("may have been used more recently on " + down.id)
+	p.waitText("Read access to all namespaces unknown", "tbody")
+}
+
+// exportJSON returns a namespace as JSON, with its secrets decrypted and without whitespace.
+func (s *shell) exportJSON(ns string) string {
+	s.tb.Helper()
+	code, out, stderr := s.run("", "export", ns, "-format", "json")
+	if code != 0 {
+		s.tb.Fatalf("confman export %s: %s", ns, stderr)
+	}
+	return strings.Join(strings.Fields(out), "")
+}
+
+// TestConsoleTypes checks that a secret keeps its type, that a missing value inherits one, and that
+// types are shown where they differ or change.
+func TestConsoleTypes(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	service := "console-types"
+	dev, prod := service+"-dev", service+"-prd"
+	s := newShell(t, adminKey, n)
+	recipient := s.newAgeKey("age.key")
+	n.patch(t, dev, `{"debug":false,"limit":5,"mixed":false}`)
+	n.patch(t, prod, `{"mixed":"false","AGE_RECIPIENTS":"`+recipient+`"}`)
+	n.request(t, "PATCH", "/api/v1/config/"+prod+"?seal", `{"hosts":["a"],"pin":1234}`)
+
+	p := b.openSignedIn(n, adminKey, "#/"+prod+"/pin")
+	p.waitFor(`document.body.matches('.production')`)
+	p.fill("Value", "soon")
+	p.waitText("Not a valid number")
+	p.fill("Value", "4321")
+	p.visit("#/" + prod + "/hosts")
+	p.fill("Value", `[hunter`)
+	p.waitText("Not valid JSON")
+	p.waitGone("hunter")
+	p.fill("Value", `["a","b"]`)
+	p.save()
+
+	p.visit("#/-/service/" + service)
+	p.waitText("false boolean", `[data-cell="`+dev+`/mixed"]`)
+	p.waitText("false text", `[data-cell="`+prod+`/mixed"]`)
+	p.click("debug in prd")
+	p.waitText("Its type in " + dev + " is boolean")
+	p.click("Value")
+	p.click("Value")
+	p.click("limit in prd")
+	p.waitText("Its type in " + dev + " is number")
+	p.fill("Value", "50")
+	p.click("mixed in prd")
+	p.waitValue("false")
+	p.choose("Type", "bool")
+	p.review()
+	p.waitText("mixed false → false text → boolean", "#dialog")
+	p.confirm()
+	p.waitText("false → false text → boolean", ".version")
+	const want = `{"debug":false,"hosts":["a","b"],"limit":50,"mixed":false,"pin":4321}`
+	if got := s.exportJSON(prod); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	p.click("Different")
+	p.waitKeys("limit")
+
+	// Secret is preselected for a password that replaces a placeholder, and for a deleted secret.
+	n.put(t, dev, "DB_PASSWORD", "todo")
+	n.delete(t, prod, "hosts")
+	for _, key := range []string{dev + "/DB_PASSWORD", prod + "/hosts"} {
+		p.visit("#/" + key)
+		p.fill("Value", "hunter2")
+		p.waitText("Secret Unsaved", "tbody")
+		p.click("Discard")
+	}
+
+	// A secret can be revealed as it is typed, and generated.
+	const isMasked = `getComputedStyle(document.querySelector('#panel textarea')).webkitTextSecurity === 'disc'`
+	p.visit("#/" + prod + "/pin")
+	p.click("Generate")
+	first := p.evalString(control("Value") + ".value")
+	p.waitFor(isMasked)
+	p.click("Reveal")
+	p.waitFor(`!(` + isMasked + `)`)
+	p.click("Generate")
+	second := p.evalString(control("Value") + ".value")
+	p.review()
+	p.waitText("secret, 32 characters number → text")
+	p.confirm()
+	if got := s.mustRun("get", prod, "pin"); got != second || got == first {
+		t.Errorf("got the secret %q after generating %q and %q", got, first, second)
+	}
+}
+
+// TestConsoleSpellings checks that a new key is not created beside another spelling of it, that the
+// filters find any spelling, and that folders with one child are joined.
+func TestConsoleSpellings(t *testing.T) {
+	t.Parallel()
+	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-spelled"
+	ns := service + "-uat"
+	n.patch(t, ns, `{"management/endpoints/web/include":"*","server/port":80,"server/ssl/on":true,
+		"spring/datasource/pool/max":9,"spring/datasource/pool/min":1}`)
+	n.put(t, service+"-stg", "a", "1")
+	p := b.openSignedIn(n, adminKey, "#/"+ns)
+	p.waitFor(`[...document.querySelectorAll('tbody .key')].map(e => e.textContent).join() ===
+		'management/endpoints/web/include,server,port,ssl/on,spring/datasource/pool,max,min'`)
+	p.click("Folder spring/datasource/pool/")
+	p.waitGone("max")
+
+	p.click("New setting")
+	p.fill("Key", "server.port")
+	p.press("Enter")
+	p.waitText("already exists as server/port", "#panel")
+	p.waitFor(`!` + control("Value"))
+	p.click("Edit the existing setting")
+	p.waitValue("80")
+	p.visit("#/" + ns + "/SERVER_PORT")
+	p.click("Create anyway")
+	p.waitFor(`document.activeElement.ariaLabel === 'Value'`)
+	p.visit("#/" + ns + "/server/ssl")
+	p.waitText("server/ssl is the parent of server/ssl/on", "#panel")
+	p.visit("#/" + ns + "/server/port/http")
+	p.waitText("server/port is the parent of server/port/http", "#panel")
+
+	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
+		p.visit(view)
+		for _, filter := range [][2]string{{"server.port", "server/port"}, {"SSL_ON", "server/ssl/on"}, {"Server:Port 80", "server/port"}} {
+			p.fill("Filter by key or value", filter[0])
+			p.waitKeys(filter[1])
+		}
+	}
+	p.waitText("All uat stg", "[aria-label=Environments]")
+}
+
+// TestConsoleUndone checks that the history calls a change undone only if none of it remains, and
+// that it can be filtered by actor.
+func TestConsoleUndone(t *testing.T) {
+	t.Parallel()
+	b, c, ns := openBrowser(t), consoleCluster(t), "console-undone"
+	n := c.nodes[0]
+	p := b.openSignedIn(n, adminKey, "")
+	patch := func(body string) uint64 {
+		t.Helper()
+		n.patch(t, ns, body)
+		return n.lastEvent(t, ns).Revision
+	}
+	check := func(change, latest uint64, want string) {
+		t.Helper()
+		p.waitFor(fmt.Sprintf(`!!$('change-%d')`, latest))
+		if got := p.evalString(fmt.Sprintf(`$('change-%d').lastChild.textContent`, change)); got != want {
+			t.Errorf("revision %d as of %d: got %q, want %q", change, latest, got, want)
+		}
+	}
+	patch(`{"a":1,"b":1,"c":1,"d":1,"e":1,"f":1}`)
+	six := patch(`{"a":2,"b":2,"c":2,"d":2,"e":2,"f":2}`)
+	p.visit("#/-/history/" + ns)
+	check(six, patch(`{"a":1,"b":1,"c":1,"d":1,"e":1}`), "Undo")
+	p.click(fmt.Sprintf("Undo revision %d of", six))
+	p.waitText("f 2 → 1", "#dialog")
+	p.confirm()
+
+	six = patch(`{"a":3,"b":3,"c":3,"d":3,"e":3,"f":3}`)
+	back := patch(`{"a":1,"b":1,"c":1,"d":1,"e":1,"f":1}`)
+	check(six, back, fmt.Sprint("Undone in @", back))
+
+	two := patch(`{"a":4,"b":4}`)
+	check(two, patch(`{"a":1,"b":5}`), "Undo")
+	one := patch(`{"c":6}`)
+	back = patch(`{"c":1}`)
+	check(one, back, fmt.Sprint("Undone in @", back))
+	check(one, patch(`{"c":6}`), "Undo") // it is in effect again
+
+	key := c.putAPIKey(ns, `{"role":"admin","principal":"ana"}`)
+	newShell(t, key, n).mustRun("set", ns, "g=1")
+	p.fill("Filter by actor", "ana")
+	p.waitFor(`[...document.querySelectorAll('.change-summary b')].map(e => e.textContent).join() === 'ana'`)
+	p.fill("Filter by actor", "nobody")
+	p.waitText("No changes by nobody")
+}
+
+// TestConsoleEnvSecrets checks how secrets affect the home page, and the import and export of a .env
+// file.
+func TestConsoleEnvSecrets(t *testing.T) {
+	t.Parallel()
+	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-env"
+	dev, prod := service+"-dev", service+"-prod"
+	s := newShell(t, adminKey, n)
+	recipients := `"AGE_RECIPIENTS":"` + s.newAgeKey("age.key") + `"`
+	n.request(t, "PATCH", "/api/v1/config/"+dev+"?seal", `{`+recipients+`,"shop/licence":"x","PIN":1}`)
+	n.request(t, "PATCH", "/api/v1/config/"+prod+"?seal", `{`+recipients+`,"PIN":2}`)
+	p := b.openSignedIn(n, adminKey, "")
+	p.fill("Filter services", service)
+	p.waitText(service+" dev 2 prod 1", "tbody")
+
+	const picker = `[...document.querySelectorAll('.secret-picker input')].map(box => box.ariaLabel + box.checked).join()`
+	p.visit("#/-/import/" + prod)
+	p.fill("Settings to import", "PIN=(sealed)\nPORT=80\nSHOP_LICENCE=42\n")
+	p.waitFor(picker + ` === 'Secret: PORTfalse,Secret: SHOP_LICENCEtrue'`)
+	p.fill("Settings to import", "PIN=3\nSHOP_LICENCE=42\n")
+	p.save()
+	p.waitHash("#/" + prod)
+	if pin := n.get(t, prod, "PIN").Value; readLabel(pin).typ != "number" || s.mustRun("get", prod, "PIN") != "3" {
+		t.Errorf("PIN is not the secret number 3: %+v", readLabel(pin))
+	}
+	if !isEncrypted(n.get(t, prod, "SHOP_LICENCE").Value) {
+		t.Error("a key that is a secret in another environment was not encrypted")
+	}
+
+	p.evalString(`(create => { URL.createObjectURL = blob => create(window.file = blob) })(URL.createObjectURL)`)
+	p.click("Export")
+	p.click("Export as .env")
+	p.waitText("holds 2 secrets as ciphertext", "#toast")
+	file := p.evalString(`file.text()`)
+	if !strings.HasPrefix(file, "# This file holds 2 secrets as ciphertext") {
+		t.Errorf("the file does not start with a warning: %.100q", file)
+	}
+
+	// Its ciphertext does not replace the secrets of another namespace unless they are selected.
+	p.visit("#/-/import/" + dev)
+	p.fill("Settings to import", file)
+	p.waitText("No changes", "#import-status")
+}
+
+// TestConsolePromotion promotes settings with edited values and a first secret, under a sharing
+// rule, and then looks at who can decrypt and who has read them.
+func TestConsolePromotion(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	const from, to = "pay-stg", "pay-prd"
+	s, other := newShell(t, adminKey, n), newShell(t, adminKey, n)
+	hosts := s.newAgeKey("age.key")
+	n.put(t, namesNamespace, "...rule/pay-*/hosts", hosts)
+	n.patch(t, from, `{"API_URL":"https://sandbox","retries":3,"server.port":8080,"same":1}`)
+	n.request(t, "PATCH", "/api/v1/config/"+from+"?seal", `{"TOKEN":"sandbox","PIN":1}`)
+	n.patch(t, to, `{"server/port":80,"same":1}`)
+
+	p := b.openSignedIn(n, adminKey, "#/-/service/pay")
+	p.click("Select all")
+	p.click("Promote…")
+	p.waitText("Now in "+to+": 80", "#dialog")
+	p.fill("Value of API_URL", "https://live")
+	p.fill("Value of retries", "many")
+	p.waitText("Not a valid number")
+	p.fill("Value of retries", "5")
+	p.fill("Value of TOKEN", "hunter2")
+	p.click("Keep as draft")
+	p.waitText("4 unsaved changes in " + to)
+	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	p.review()
+	p.waitText("TOKEN new secret, 7 characters")
+	p.confirm()
+	const want = `{"API_URL":"https://live","TOKEN":"hunter2","retries":5,"same":1,"server":{"port":8080}}`
+	if got := s.exportJSON(to); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	last := n.lastEvent(t, to)
+	for _, key := range []string{"API_URL", "TOKEN", "retries", "server/port"} {
+		if e := n.get(t, to, key); e.Revision != last.Revision || last.Comment != "Promote from "+from {
+			t.Errorf("%s has revision %d, want that of %s", key, e.Revision, last.raw)
+		}
+	}
+
+	// An empty field keeps the target's secret.
+	p.click("Select TOKEN")
+	p.click("Promote…")
+	p.click("Review")
+	p.waitText("Nothing to promote")
+	p.closeDialog()
+
+	// The rules decide, whatever the list says.
+	n.put(t, to, recipientsKey, "age1typo")
+	p.visit("#/" + to + "/" + recipientsKey)
+	p.waitText("only a copy for older clients")
+	p.waitFor(`!` + control("Value"))
+	p.click("Secrets for hosts")
+	p.waitText("hosts "+hosts+" pay-*", "#recipients")
+	p.waitText("none", "#secrets .badge")
+	p.waitText("ops@test", "#readers")
+
+	ana := other.newAgeKey("ana.key")
+	n.put(t, namesNamespace, "...rule/pay-*/ana", ana)
+	p.waitText("ana "+ana, "#recipients")
+	p.waitText("cannot decrypt", "#secrets .error")
+	recipients, _ := parseRecipients(hosts + " " + ana)
+	reencrypted, err := encryptWithLabel(recipients, readLabel(n.get(t, to, "TOKEN").Value), "hunter2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.put(t, to, "TOKEN", reencrypted)
+	p.waitText("none", "#secrets .badge")
+	p.click("History")
+	p.waitText("TOKEN re-encrypted (unverified)", ".change")
+
+	b.openSignedIn(n, readerKey, "#/-/sharing/"+to).waitText("Only an admin of this namespace", "#readers")
+}
+
+// TestConsoleApplications checks that every tab shows a failed rollout, wherever it was started.
+func TestConsoleApplications(t *testing.T) {
+	t.Parallel()
+	b, c, service := openBrowser(t), consoleCluster(t), "console-apps"
+	n, ns := c.nodes[0], service+"-prod"
+	n.put(t, service+"-dev", "LEVEL", "1")
+	n.put(t, ns, "LEVEL", "1")
+	good := n.get(t, ns, "LEVEL").Revision
+	p := b.openSignedIn(n, readerKey, "#/"+ns)
+	p.click("Applications")
+	p.waitText("No applications are reporting")
+	newShell(t, adminKey, c.nodes[1]).startService(ns, "--", "sh", "-c", noteScript)
+	p.waitText("1 application: 1 running", "#total")
+
+	n.put(t, ns, "LEVEL", "bad")
+	p.waitText(fmt.Sprintf("@%d Changes since exit status 3", good), "tbody")
+	p.waitText("1 application: 1 failed", "#total")
+	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
+		p.visit(view)
+		p.waitText("1 application failed in "+ns, "#failures")
+	}
+	p.visit("#/")
+	p.fill("Filter services", service)
+	p.waitText(service+" dev 1 prod 1 1 failed", "tbody")
+	n.put(t, ns, "LEVEL", "2")
+	p.waitGone("1 failed")
 }
 
 // TestConsoleImportExport round-trips a namespace through export and import, and imports .env
 // files.
 func TestConsoleImportExport(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), sharedCluster(t).nodes[0], "console-files"
+	b, n, ns := openBrowser(t), consoleCluster(t).nodes[0], "console-files"
 	n.patch(t, ns, `{"big":12345678901234567890,"db/list":[1,2],"db/text":"a\"b","on":true}`)
 	p := b.openSignedIn(n, adminKey, "")
 	p.allowErrors("400")
@@ -973,7 +1370,7 @@ func TestConsoleSecrets(t *testing.T) {
 
 	// The namespace has no recipients yet. The input is kept, but not in browser storage.
 	const notStored = `!JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter')`
-	p.waitText(`confman set vault AGE_RECIPIENTS="$(confman -keygen age)"`)
+	p.waitText("confman share -always vault")
 	p.waitFor(notStored)
 	recipients := s.newAgeKey("age.key")
 	n.patch(t, namesNamespace, `{"ana":"`+recipients+`","bo":"age1notarecipient"}`)
@@ -1016,7 +1413,7 @@ func TestConsoleSecrets(t *testing.T) {
 		p.fill("Settings to import", text)
 		p.waitFor(`[...document.querySelectorAll('.secret-picker input')].map(box => box.checked).join() === '` + checked + `'`)
 	}
-	importText("DB_PASSWORD=hunter5\nPORT=5432\nAPI_TOKEN='hunter 6 '\nLICENCE=hunter7\n", "true,false,true,false")
+	importText("DB_PASSWORD=hunter5\nPORT=5432\nAPI_TOKEN='hunter 6 '\nLICENCE=hunter7\n", "true,true,false,false")
 	p.click("Secret: LICENCE")
 	p.waitText("3 new settings, 1 changed")
 	p.visit("#/" + ns) // the choice survives navigation
@@ -1036,7 +1433,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.visit("#/-/import/" + ns)
 	p.fill("Settings to import", "LICENCE=hunter8\n")
 	p.review()
-	p.waitText("LICENCE (secret) → secret, 7 characters")
+	p.waitText("LICENCE (secret) → secret")
 	p.confirm()
 	p.waitHash("#/" + ns)
 	checkSecret("LICENCE", "hunter8")
@@ -1053,10 +1450,14 @@ func TestConsoleSecrets(t *testing.T) {
 	p.click("Secret: smtp/password")
 	p.save()
 	p.waitHash("#/" + ns)
-	importText("SMTP_PASSWORD=(sealed)\n", "false")
-	p.waitText("SMTP_PASSWORD is (sealed), the placeholder")
-	p.fill("Settings to import", "LICENCE='(sealed)' # keep\n")
-	p.waitText("LICENCE is (sealed), the placeholder")
+	importText("SMTP_PASSWORD=(sealed)\nLICENCE='(sealed)' # keep\nPORT=5433\n", "false")
+	p.waitText("0 new settings, 1 changed")
+	p.save()
+	p.waitHash("#/" + ns)
+	checkSecret("LICENCE", "hunter8")
+	p.visit("#/-/import/" + ns)
+	p.fill("Settings to import", `{"smtp/password":"(sealed)"}`)
+	p.waitText("smtp/password is (sealed), the placeholder")
 	p.click("Discard")
 	checkSecret("smtp/password", "hunter99")
 
@@ -1109,7 +1510,7 @@ func TestConsoleSecrets(t *testing.T) {
 	// A copy leaves out the source's secrets, and values that would shadow a secret of the target.
 	n.request(t, "PATCH", "/api/v1/config/target?seal", `{"AGE_RECIPIENTS":"`+recipients+`","port":"hunter"}`)
 	copyAll(ns, "target", "confman copy vault target API_TOKEN ")
-	p.waitKeys("port smtp/ smtp/host")
+	p.waitKeys("port smtp/host")
 
 	// A review lists the recipients last.
 	p.click("More")
@@ -1122,7 +1523,7 @@ func TestConsoleSecrets(t *testing.T) {
 // its namespaces.
 func TestConsoleRoles(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, dev, prod := c.nodes[0], "console-roles-dev", "console-roles-prod"
 	n.patch(t, dev, `{"a":true}`)
 	n.patch(t, dev, `{"a":false}`)
@@ -1163,14 +1564,14 @@ func TestConsoleRoles(t *testing.T) {
 // editor.
 func TestConsoleLiveUpdates(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, other, ns := c.nodes[0], c.nodes[1], "console-watches"
 	n.patch(t, ns, `{"a":"1","b":"1"}`)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/b")
 	other.put(t, ns, "c/new", "fresh")
 	p.waitText("fresh", "tbody")
 	other.delete(t, ns, "a")
-	p.waitKeys("b c/ c/new")
+	p.waitKeys("b c/new")
 	other.put(t, ns, "b", "2")
 	p.waitValue("2")
 	p.fill("Value", "typed")
@@ -1208,7 +1609,7 @@ func TestConsoleLiveUpdates(t *testing.T) {
 // edited, and that the outcome of a save is reported correctly behind a faulty proxy.
 func TestConsoleSaveIntegrity(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n, ns := c.nodes[0], "console-true"
 	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n"}`)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/windows")
@@ -1299,7 +1700,7 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 // altered, nor lost.
 func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), sharedCluster(t).leader(), "console-odd"
+	b, n, ns := openBrowser(t), consoleCluster(t).leader(), "console-odd"
 	s := newShell(t, adminKey, n)
 	n.patch(t, ns, `{"text":"]] is not JSON, and too long to show inline","json":[],"db":[],"late":"1"}`)
 	n.put(t, ns, recipientsKey, s.newAgeKey("age.key"))
@@ -1360,6 +1761,13 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.fill("Settings to import", `{"late":"hunter4"}`)
 	p.waitText("kept the existing secrets")
 	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	p.evalString(`window.real = fetch, window.fetch = async (url, init) => { // an older leader sends no codes
+		const response = await real(url, init)
+		return url.includes('dry-run') ? Response.json({...await response.json(), codedNotes: undefined}, response) : response
+	}, 0`)
+	p.fill("Settings to import", `{"late":"hunter4","fresh":1}`)
+	p.waitText("1 new setting")
+	p.waitFor(`window.fetch = real, !JSON.stringify({...sessionStorage}).includes('hunter')`)
 	p.fill("Settings to import", "\ufeffSMTP_PASSWORD=hunter4\n#OLD_PASSWORD=hunter4\ndb:password=hunter4\n")
 	p.waitFor(`[...document.querySelectorAll('.secret-picker input')].map(box => box.checked).join() === 'true,true'`)
 	var lines strings.Builder
@@ -1538,7 +1946,7 @@ func TestConsoleTimeParsing(t *testing.T) {
 // weakens ETags.
 func TestConsolePathPrefix(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, c := openBrowser(t), consoleCluster(t)
 	n := c.followers()[0]
 	proxy := startProxy(t, n, `W/"%s"`)
 	n.put(t, "console-proxy", "k", "one")
@@ -1561,7 +1969,7 @@ func TestConsolePathPrefix(t *testing.T) {
 // the page must work on every node without contacting any other host.
 func TestSwaggerPage(t *testing.T) {
 	b := openBrowser(t)
-	n := sharedCluster(t).followers()[0]
+	n := consoleCluster(t).followers()[0]
 	page := b.open(n, "swagger", 1280, 900)
 	page.allowErrors("data:") // small images in the style sheet
 	press := func(selector string) {

@@ -1,14 +1,20 @@
-// Lists, creates and revokes API keys.
+// Lists, creates, edits and revokes API keys.
 
+import {readersList} from './readers.js'
 import {review} from './review.js'
-import {loadLive} from './store.js'
-import {getAll} from './api.js'
-import {button, badge, codeBlock, emptyState, field, pageHeader, openDialog, cancelButton, submitButton} from './components.js'
+import {loadLive, ignoreOutage} from './store.js'
+import {quiet, get, getList} from './api.js'
+import {button, badge, callout, codeBlock, emptyState, field, pageHeader, recordCell, recordTable, openDialog,
+  cancelButton, submitButton} from './components.js'
 import {state, isUnrestrictedAdmin} from './state.js'
-import {ago, mono} from './format.js'
+import {isSystem, matchesPattern} from './services.js'
+import {ago, longDate, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
-/** Describes what an API key or the current user may do. */
+/**
+ * Describes what an API key or the current user may do.
+ * @param {import('./state.js').Access} access
+ */
 export function describeAccess({role, namespaces, reads, through, grants = []}) {
   if (through) return h('p', 'SSO user with the permissions of ', mono(through.join(', ') || 'no API key'))
   const all = [{role, namespaces}, ...reads ? [{role: 'reader', namespaces: reads}] : grants.slice(1)]
@@ -20,79 +26,225 @@ export function describeAccess({role, namespaces, reads, through, grants = []}) 
 /** @type {import('./router.js').View} */
 export async function accessView(route, signal) {
   if (!isUnrestrictedAdmin()) {
-    return {title: 'Access', content: emptyState('lock', 'Managing API keys requires the admin role on all namespaces', describeAccess(state.me))}
+    const content = emptyState('lock', 'Managing API keys requires the admin role on all namespaces',
+      describeAccess(state.me))
+    return {title: 'Access', content}
   }
-  const rows = h('tbody')
-  await loadLive(signal, ({action}) => action.startsWith('key.'), async () => fill(rows, (await getAll('/keys', {}, {signal})).map(keyRow)))
+  const rows = h('tbody'), warning = h('div')
+  await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
+    const {items, unreadNodes} = await getList('/keys', {}, {signal, headers: {'Confman-Include': 'etag'}})
+    fill(rows, items.map(key => keyRow(key, !!unreadNodes)))
+    fill(warning, unreadNodes && callout('warning',
+      `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
+  })
 
   const columns = ['API key', 'Role', 'Permissions', 'Last used', 'Expires', h('span.hidden-label', 'Actions')]
   return {title: 'Access', content: [
     pageHeader({
       title: 'Access', description: 'Applications and users authenticate with API keys.',
-      actions: button('New API key', newKey, {kind: 'primary', icon: 'plus', id: 'new'}),
+      actions: button('New API key', () => editKey(), {kind: 'primary', icon: 'plus', id: 'new'}),
     }),
-    h('div.card', h('table.records', {'aria-label': 'API keys'}, h('thead', h('tr', columns.map(name => h('th', name)))), rows)),
-    h('section.stack', h('h2', 'Expiry and rotation'),
-      h('p.muted', 'Use the CLI to set an expiry or to rotate a key. After rotation, the old key works for one more hour.'),
-      codeBlock('confman key set web-server -expires 90d\nconfman key rotate web-server')),
+    warning,
+    recordTable('API keys', columns, rows),
+    h('section.stack', h('h2', 'Rotation'),
+      h('p.muted', 'Use the CLI to rotate an API key. The old one then works for one more hour.'),
+      codeBlock('confman key rotate web-server')),
   ]}
 }
 
-function keyRow(key) {
-  const {name, principal, role, issuer, claims, lastUsed, notAfter, source} = key
-  const cell = (label, ...content) => h('td', {'data-label': label}, h('div', content))
-  const isExpired = new Date(notAfter) < Date.now()
+function keyRow(key, isUseIncomplete) {
+  const {name, principal, role, issuer, claims, lastUsed, notAfter, source, through} = key
+  const isExpired = Date.parse(notAfter) < Date.now()
+  const claimList = Object.entries(claims ?? {}).map(claim => claim.join('=')).join(', ')
   return h('tr',
     h('th', {scope: 'row'}, mono(name), principal !== name && h('p.hint', 'used by ' + principal)),
-    cell('Role', key.through ? badge('SSO') : badge(role, role === 'admin' && 'info')),
-    cell('Permissions', describeAccess(key),
-      issuer && h('p.hint', 'Accepts JWTs from ', mono(issuer), ' with the claims ', mono(Object.entries(claims ?? {}).map(claim => claim.join('=')).join(', ')))),
-    cell('Last used', lastUsed ? ago(lastUsed) : h('span.muted', 'never')),
-    cell('Expires', !notAfter ? h('span.muted', 'never') : isExpired ? badge('expired', 'warning') : new Date(notAfter).toLocaleDateString('en', {dateStyle: 'medium'})),
-    h('td.actions', source === 'file' ? h('span.hint', 'Defined in the configuration file')
-      : button('Revoke…', () => revoke(key), {kind: 'small danger', 'data-row': true, 'aria-label': 'Revoke ' + name})))
+    recordCell('Role', through ? badge('SSO') : badge(role, role === 'admin' && 'info')),
+    recordCell('Permissions', describeAccess(key),
+      issuer && h('p.hint', 'Accepts JWTs from ', mono(issuer), ' with the claims ', mono(claimList))),
+    recordCell('Last used',
+      lastUsed ? ago(lastUsed) : h('span.muted', isUseIncomplete ? 'unknown' : 'no use recorded')),
+    recordCell('Expires',
+      !notAfter ? h('span.muted', 'never') : isExpired ? badge('expired', 'warning') : longDate(notAfter)),
+    h('td.actions', source === 'file' ? h('span.hint', 'Defined in the configuration file') : h('div.row',
+      !through && button('Edit…', () => editKey(key), {kind: 'small', 'data-row': true, 'aria-label': 'Edit ' + name}),
+      button('Revoke…', () => revoke(key),
+        {kind: 'small danger', 'data-row': !!through, 'aria-label': 'Revoke ' + name}))))
 }
 
-const revoke = ({name, issuer, through}) => review({
-  title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true,
-  notes: h('p', through ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
-    : 'The key stops working immediately. This cannot be undone.'),
-  request: {method: 'DELETE', path: '/keys/' + name},
-})
+function revoke({name, issuer, through}) {
+  const reads = h('div.stack', {id: 'reads', role: 'status'}, h('p.muted', 'Loading…'))
+  getList('/readers', {apiKey: name}).then(
+    list => fill(reads, readersList(list, 'namespace')),
+    ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
+  review({
+    title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
+    notes: [
+      h('p', through
+        ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
+        : 'The API key stops working immediately. This cannot be undone.'),
+      h('section', h('h3', 'What it has read'), reads),
+    ],
+    request: {method: 'DELETE', path: '/keys/' + name},
+  })
+}
 
 const splitList = text => text.split(/[\s,]+/).filter(Boolean)
 
 const validateName = text =>
-  /^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$/.test(text) ? {} : {error: 'The name may contain only letters, digits and . _ - @ +'}
+  /^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$/.test(text) ? {}
+    : {error: 'The name may contain only letters, digits and . _ - @ +'}
 
-function validatePatterns(text) {
-  const invalid = splitList(text).find(ns => !/^([A-Za-z0-9][\w.-]{0,127}|([A-Za-z0-9][\w.-]*)?\*[\w.-]*)$/.test(ns))
-  if (invalid) return {error: invalid + ' is not a valid namespace or wildcard pattern'}
-  return {hint: text ? '' : 'Leave this empty to allow all namespaces.'}
+/** Returns a warning about the patterns that match no namespace, or ''. */
+function describeUnmatched(patterns) {
+  const namespaces = [...state.namespaces.keys()]
+  const unmatched = patterns.filter(pattern => !namespaces.some(ns => matchesPattern(pattern, ns)))
+  return unmatched.length ? `No namespace matches ${unmatched.join(', ')} yet. Check the spelling.` : ''
 }
 
-function newKey() {
-  const name = h('input.mono', {required: true, placeholder: 'web-server', 'data-autofocus': true, autocapitalize: 'off'})
-  const role = h('select', h('option', {value: 'reader'}, 'reader (read-only)'), h('option', {value: 'admin'}, 'admin (read-write)'))
-  const patterns = h('input.mono', {placeholder: 'shop-dev, billing-*', autocapitalize: 'off'})
+function validatePatterns(text) {
+  const patterns = splitList(text)
+  const invalid = patterns.find(ns => !/^([A-Za-z0-9][\w.-]{0,127}|([A-Za-z0-9][\w.-]*)?\*[\w.-]*)$/.test(ns))
+  if (invalid) return {error: invalid + ' is not a valid namespace or wildcard pattern'}
+  return text && !patterns.length ? {error: 'Enter a namespace'} : {warning: describeUnmatched(patterns)}
+}
+
+const patternsInput = (patterns, placeholder) =>
+  h('input.mono', {value: patterns?.join(', '), placeholder, autocapitalize: 'off', autocomplete: 'off'})
+
+function selectOf(options, value) {
+  const select = h('select', options.map(([value, label]) => h('option', {value}, label)))
+  select.value = value
+  return select
+}
+
+/** Shows and requires a field only while a select has a value. */
+function showWhen(select, value, element, input) {
+  const update = () => {
+    element.hidden = input.disabled = select.value !== value
+    input.required = !element.hidden
+  }
+  select.addEventListener('change', update)
+  update()
+  return element
+}
+
+/**
+ * Creates the fields that choose an expiry. The result's value is a timestamp, or null for never.
+ */
+function expiryPicker(current) {
+  const kept = current ? [['keep', `On ${longDate(current)} (unchanged)`]] : []
+  const options = [
+    ...kept, ['never', 'Never'], ['30', 'In 30 days'], ['90', 'In 90 days'], ['365', 'In 1 year'],
+    ['date', 'On a date'],
+  ]
+  const select = selectOf(options, options[0][0]), date = h('input', {type: 'date', max: '9998-12-31'})
+  const endOfDay = () => new Date(date.value + 'T23:59:59')
+  const dateField = field('Last day', date,
+    text => text && endOfDay() < new Date() ? {error: 'This day is in the past'} : {})
+  return {
+    element: [field('Expires', select), showWhen(select, 'date', dateField, date)],
+    get value() {
+      if (select.value === 'keep') return current
+      if (select.value === 'never') return null
+      const end = select.value === 'date' ? endOfDay() : new Date(Date.now() + Number(select.value) * 864e5)
+      return end.toISOString().replace(/\.\d+/, '')
+    },
+  }
+}
+
+/** Opens the form that edits an API key, or without one creates it. */
+function editKey(key) {
+  const name = h('input.mono', {
+    required: true, placeholder: 'web-server', 'data-autofocus': true, autocapitalize: 'off',
+  })
+  const role = selectOf([['reader', 'reader (read-only)'], ['admin', 'admin (read-write)']], key?.role ?? 'reader')
+  const scope = selectOf([['some', 'Some namespaces'], ['all', 'All namespaces, including future ones']],
+    key && !key.namespaces ? 'all' : 'some')
+  const namespaces = patternsInput(key?.namespaces, 'shop-dev, billing-*')
+  const reads = patternsInput(key?.reads, 'optional')
+  const expiry = expiryPicker(key?.notAfter)
+  const readsField = field('Additional read-only namespaces', reads, validatePatterns)
+  const updateReads = () => { readsField.hidden = reads.disabled = scope.value === 'all' }
+  scope.addEventListener('change', updateReads)
+  updateReads()
+  role.toggleAttribute('data-autofocus', !!key)
   openDialog({
-    title: 'New API key',
-    body: [field('API key name', name, validateName), field('Role', role), field('Allowed namespaces', patterns, validatePatterns)],
+    title: key ? ['Edit API key ', mono(key.name)] : 'New API key',
+    body: [
+      !key && field('API key name', name, validateName), field('Role', role), field('Scope', scope),
+      showWhen(scope, 'some', field('Allowed namespaces', namespaces, validatePatterns), namespaces),
+      readsField, expiry.element,
+    ],
     actions: [cancelButton(), submitButton('Review')],
     onSubmit() {
-      const namespaces = splitList(patterns.value), body = {role: role.value, namespaces: namespaces.length ? namespaces : null}
-      review({
-        title: ['Create API key ', mono(name.value.trim())], verb: 'Create', notes: describeAccess(body), onSaved: showNewKey,
-        request: {method: 'PUT', path: '/keys/' + name.value.trim(), headers: {'If-None-Match': '*'}, body},
+      const isLimited = scope.value === 'some', readOnly = isLimited ? splitList(reads.value) : []
+      reviewKey(key, key?.name ?? name.value.trim(), {
+        role: role.value, principal: key?.principal, notAfter: expiry.value,
+        namespaces: isLimited ? splitList(namespaces.value) : null, reads: readOnly.length ? readOnly : undefined,
       })
     },
   })
 }
 
-/** Shows a new API key. The server returns it only once, so it is lost if the response was. */
-const showNewKey = response => openDialog({
-  title: 'API key created',
-  body: response?.key ? [h('p', 'Copy it now. It will not be shown again.'), codeBlock(response.key, 'API key')]
-    : h('p', 'The key was created, but the response was lost. Revoke it and create another.'),
-  actions: submitButton('Done'),
-})
+/**
+ * Reviews the policy of an API key. old is undefined for a new one. The server keeps its issuer and
+ * claims.
+ */
+function reviewKey(old, name, policy) {
+  const describe = (heading, policy) => h('section', heading && h('h3', heading), describeAccess(policy),
+    h('p', policy.notAfter ? 'Expires on ' + longDate(policy.notAfter) : 'Never expires'))
+  const unmatched = describeUnmatched([...policy.namespaces ?? [], ...policy.reads ?? []])
+  review({
+    title: [old ? 'Change API key ' : 'Create API key ', mono(name)], verb: old ? 'Save' : 'Create',
+    notes: [
+      old && describe('Before', old), describe(old && 'After', policy), unmatched && callout('warning', unmatched),
+    ],
+    request: {
+      method: 'PUT', path: '/keys/' + name,
+      headers: old ? {'If-Match': old.etag} : {'If-None-Match': '*'}, body: policy,
+    },
+    onSaved: response => old || showNewKey(response),
+  })
+}
+
+/**
+ * Shows a new API key and how to use it. The server returns it only once, so it is lost if the
+ * response was.
+ */
+function showNewKey(issued) {
+  const title = 'API key created', actions = submitButton('Done')
+  if (!issued?.key) {
+    return openDialog({
+      title, actions, body: h('p', 'The API key was created, but the response was lost. Revoke it and create another.'),
+    })
+  }
+  const url = new URL('.', location.href).href, name = shellWord(issued.name)
+  const isAllowed = ({path}) => issued.namespaces?.some(pattern => matchesPattern(pattern, path))
+  const ns = [...state.namespaces.values()].find(ns => !isSystem(ns) && isAllowed(ns))?.path ??
+    issued.namespaces?.find(ns => !ns.includes('*')) ?? 'NAMESPACE'
+  const run = [
+    'export CONFMAN_URL=' + shellWord(url.slice(0, -1)),
+    'export CONFMAN_KEY=' + issued.key,
+    `confman run ${ns} -- ./server`,
+  ]
+  const step = (text, code, label) => [h('p', text), codeBlock(code, label)]
+  const sharing = h('div.stack')
+  const showSharing = isManaged => fill(sharing, step('Share the secrets with that public key.',
+    `confman share ${isManaged ? '-always ' : ''}${ns} ${name} age1...`, 'share command'))
+  showSharing(false)
+  get(`/namespaces/${ns}/recipients`, {}, quiet).then(({body}) => showSharing(body.managed), ignoreOutage)
+  openDialog({
+    title, actions, isWide: true,
+    body: [
+      h('section.stack', step('Copy it now. It will not be shown again.', issued.key, 'API key')),
+      h('section.stack', h('h3', 'For a person'),
+        step('Send them this sign-in link.', `${url}#key=${issued.key}`, 'sign-in link')),
+      h('section.stack', h('h3', 'For an application'),
+        step('If it needs secrets, print the public key of its host there.', 'confman -keygen age', 'keygen command'),
+        sharing,
+        step('Then start it on that host.', run.join('\n'), 'run commands'),
+        location.protocol === 'https:' &&
+          h('p.hint', 'If the cluster has its own CA, also set ', mono('CONFMAN_CA'), ' to its certificate file.')),
+    ],
+  })
+}

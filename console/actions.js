@@ -4,31 +4,42 @@ import {review, reviewBatch, serverWarning} from './review.js'
 import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
 import {batchRequest, send, getAll} from './api.js'
-import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
+import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
+  toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
 import {isValidNamespace, recipientsKey} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
 
 export const namespaceInput = (value = '') =>
-  h('input.mono', {value, placeholder: 'shop-dev', required: true, autocapitalize: 'off', autocomplete: 'off', list: 'namespaces'})
+  h('input.mono', {
+    value, placeholder: 'shop-dev', required: true, autocapitalize: 'off', autocomplete: 'off', list: 'namespaces',
+  })
 
 export function validateNamespace(ns) {
   if (!isValidNamespace(ns)) {
     return {error: 'A namespace name must start with a letter or digit and contain only letters, digits and . _ -'}
   }
-  if (!canWrite(ns)) return {error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace'}
+  if (!canWrite(ns)) {
+    return {
+      error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace',
+    }
+  }
   return {hint: state.namespaces.has(ns) ? '' : ['Namespace ', mono(ns), ' will be created when you save.']}
 }
 
 /** Asks for the key of a new setting, and opens its editor at the URL that hrefOf returns. */
 export function newSetting(ns = '', hrefOf = href) {
   const namespace = namespaceInput(ns)
-  const key = h('input.mono', {placeholder: 'DATABASE_HOST', required: true, autocapitalize: 'off', autocomplete: 'off'})
+  const key = h('input.mono', {
+    placeholder: 'DATABASE_HOST', required: true, autocapitalize: 'off', autocomplete: 'off',
+  })
   const hasValue = text => /[=\n]|^{/.test(text.trim())
   const importText = text => {
     const target = namespace.value.trim(), earlier = getDraft(ns, '')
-    setDraft(ns, '', {...earlier, value: earlier?.value ? `${earlier.value.trimEnd()}\n${text}` : text, target, isSecret: true})
+    setDraft(ns, '', {
+      ...earlier, value: earlier?.value ? `${earlier.value.trimEnd()}\n${text}` : text, target, isSecret: true,
+    })
     go(viewHref('import', ns))
   }
   key.onpaste = event => {
@@ -43,8 +54,10 @@ export function newSetting(ns = '', hrefOf = href) {
     title: 'New setting',
     body: [
       field('Namespace', namespace, validateNamespace),
-      field('Key', key, text => hasValue(text) ? {hint: 'This includes a value. Click Next to import both.'} : validateKey(text)),
-      h('p.hint', 'To create several settings, paste NAME=VALUE lines or ', h('a', {href: viewHref('import', ns)}, 'import a file'), '.'),
+      field('Key', key,
+        text => hasValue(text) ? {hint: 'This includes a value. Click Next to import both.'} : validateKey(text)),
+      h('p.hint', 'To create several settings, paste NAME=VALUE lines or ',
+        h('a', {href: viewHref('import', ns)}, 'import a file'), '.'),
     ],
     actions: [cancelButton(), submitButton('Next')],
     onSubmit() {
@@ -62,8 +75,10 @@ export function renameSetting(ns, key, hrefOf) {
     title: ['Rename ', mono(key), ' in ', mono(ns)], ns,
     body: [
       field('New key', name, text => text === key ? {hint: 'Enter a new key'} : validateKey(text)),
-      h('p.hint', 'The value and type are kept, and the history remains under the old key. Applications that read the old key will no longer find it.'),
-      revert && callout('warning', 'This setting is due to revert in ', remaining(revert.revertsAt), '. Renaming it makes the current value permanent.'),
+      h('p.hint', 'The value and type are kept, and the history remains under the old key. ',
+        'Applications that read the old key will no longer find it.'),
+      revert && callout('warning', 'This setting is due to revert in ', remaining(revert.revertsAt),
+        '. Renaming it makes the current value permanent.'),
     ],
     actions: [cancelButton(), submitButton('Review')],
     onSubmit() {
@@ -99,12 +114,19 @@ export const deleteSetting = (ns, entry) => review({
 })
 
 export const deleteSettings = (ns, keys, onSaved) =>
-  reviewBatch(ns, {...deletion, title: ['Delete settings from ', mono(ns)], notes: undoHint(), request: deleteRequest(ns, keys), onSaved})
+  reviewBatch(ns, {
+    ...deletion, title: ['Delete settings from ', mono(ns)], notes: undoHint(),
+    request: deleteRequest(ns, keys), onSaved,
+  })
 
 export async function deleteNamespace(ns) {
   const keys = await getAll(`/namespaces/${ns}/keys`, {limit: 10000})
   const drop = {method: 'DELETE', path: '/namespaces/' + ns}
-  if (!keys.length) return review({...deletion, ns, title: ['Delete empty namespace ', mono(ns)], request: drop, onSaved: () => go(href())})
+  if (!keys.length) {
+    return review({
+      ...deletion, ns, title: ['Delete empty namespace ', mono(ns)], request: drop, onSaved: () => go(href()),
+    })
+  }
   return reviewBatch(ns, {
     ...deletion,
     title: ['Delete namespace ', mono(ns), ' and its contents'],
@@ -119,11 +141,12 @@ export async function deleteNamespace(ns) {
 }
 
 /** Copies keys, or without them all settings, from another namespace. It never deletes. */
-export const copySettings = ({from, to, keys, verb = 'Copy', notes, onSaved}) => reviewBatch(to, {
-  title: [verb, ' from ', mono(from), ' to ', mono(to)],
-  input: {comment: `${verb} from ${from}`},
-  request: {method: 'PATCH', query: {from, key: keys}, body: keys ? undefined : {[recipientsKey]: null}}, // null skips a key
-  notes, onSaved,
+export const copySettings = (from, to, keys, onSaved) => reviewBatch(to, {
+  title: ['Copy from ', mono(from), ' to ', mono(to)],
+  input: {comment: 'Copy from ' + from},
+  // In the body, null skips a key.
+  request: {method: 'PATCH', query: {from, key: keys}, body: keys ? undefined : {[recipientsKey]: null}},
+  onSaved,
 })
 
 /** Asks for a target namespace, and copies settings to it. */
@@ -132,11 +155,12 @@ export function copyToNamespace(from, keys) {
   target.dataset.autofocus = ''
   openDialog({
     title: ['Copy settings from ', mono(from)],
-    body: field('Target namespace', target, ns => ns === from ? {error: 'Enter a different namespace'} : validateNamespace(ns)),
+    body: field('Target namespace', target,
+      ns => ns === from ? {error: 'Enter a different namespace'} : validateNamespace(ns)),
     actions: [cancelButton(), submitButton('Review')],
     onSubmit() {
       const to = target.value.trim()
-      return copySettings({from, to, keys, onSaved: () => go(href(to))})
+      return copySettings(from, to, keys, () => go(href(to)))
     },
   })
 }
@@ -194,9 +218,11 @@ export async function redact(ns, key) {
     await catchUp(last?.revision ?? 0)
   }
   review({
-    title: ['Redact the past values of ', mono(key), ' in ', mono(ns)], ns, verb: 'Redact', isDestructive: true, request, onSaved: finish,
+    title: ['Redact the past values of ', mono(key), ' in ', mono(ns)], ns, verb: 'Redact', isDestructive: true,
+    request, onSaved: finish,
     notes: [
-      h('p', `This removes every value but the current one from ${count(preview.events + preview.remaining, 'audit event')}. It cannot be undone.`),
+      h('p', 'This removes every value but the current one from ',
+        count(preview.events + preview.remaining, 'audit event'), '. It cannot be undone.'),
       preview.notes?.map(serverWarning),
       h('p.muted', 'The values may remain in older backups and on the nodes’ disks. Rotate any leaked password.'),
     ],

@@ -4,10 +4,12 @@ import {duration, shellQuote} from './format.js'
 import {$, h, fill} from './dom.js'
 
 /**
- * @typedef {{method?: string, path: string, query?: object, headers?: object, body?: string | object}} Request
- * @typedef {{signal?: AbortSignal, quiet?: boolean}} Options  A quiet request stays out of the request bar.
+ * @typedef {{method?: string, path: string, query?: Record<string, any>, headers?: object, body?: any}} Request
+ * @typedef {{signal?: AbortSignal, quiet?: boolean, headers?: object}} Options
+ *   A quiet request stays out of the request bar.
  */
 
+/** @type {Options} */
 export const quiet = {quiet: true}
 export const configPath = (ref, key) => '/config/' + ref + (key ? '/' + encodeKey(key) : '')
 
@@ -32,11 +34,11 @@ const showWaiting = () => fill($('waiting'), slowRequests.size > 0 && `Waiting f
  * @param {Options & {asText?: boolean}} options
  * @returns {Promise<{status: number, headers: Headers, body: any}>}
  */
-export async function send(request, {signal, quiet, asText} = {}) {
-  const {method = 'GET', headers} = request
+export async function send(request, {signal, quiet, asText, headers: extra} = {}) {
+  const {method = 'GET'} = request, headers = {...request.headers, ...extra}
   const node = state.health.node || 'the node'
   const start = performance.now()
-  const timer = quiet || setTimeout(() => { slowRequests.add(request); showWaiting() }, 1000)
+  const timer = quiet ? 0 : setTimeout(() => { slowRequests.add(request); showWaiting() }, 1000)
   let response, body
   try {
     response = await fetch('api/v1' + request.path + queryString(request.query), {
@@ -53,7 +55,7 @@ export async function send(request, {signal, quiet, asText} = {}) {
     if (error.name === 'AbortError') throw error
     throw problem({outcome: 'unknown', detail: `No response from ${node}`})
   } finally {
-    if (!quiet) clearTimeout(timer)
+    clearTimeout(timer)
     if (slowRequests.delete(request)) showWaiting()
   }
   if (!quiet) showRequest(request, response, performance.now() - start)
@@ -70,7 +72,9 @@ export async function send(request, {signal, quiet, asText} = {}) {
   }
   if (status === 401) emit('unauthorized', body.detail)
   if (status === 404 && request.path.startsWith('/batch/')) {
-    throw problem({...body, detail: 'The leader or this node runs an older version. Finish the upgrade, then save again'})
+    throw problem({
+      ...body, detail: 'The leader or this node runs an older version. Finish the upgrade, then save again',
+    })
   }
   if (!ok) throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
   return {status, headers: response.headers, body}
@@ -86,16 +90,19 @@ export async function get(path, query, options) {
   }
 }
 
-/** Returns the items of all pages of a list. */
-export async function getAll(path, query, options = quiet) {
+/** Returns all pages of a list as one, with the other fields of the last. */
+export async function getList(path, query, options = quiet) {
   const pages = []
-  for (let cursor = ''; cursor !== null;) {
+  for (let cursor = ''; ;) {
     const {body} = await get(path, {limit: 1000, ...query, cursor}, options)
     pages.push(body.items)
     cursor = body.pagination.nextCursor
+    if (cursor === null) return {...body, items: pages.flat()}
   }
-  return pages.flat()
 }
+
+/** Returns the items of all pages of a list. */
+export const getAll = async (path, query, options) => (await getList(path, query, options)).items
 
 /** Returns a catch handler that turns a 404 into value. */
 export const ifMissing = value => error => {
@@ -103,15 +110,23 @@ export const ifMissing = value => error => {
   return value
 }
 
-/** Returns an entry, or null if it does not exist. It lists by prefix, since browsers log every 404. */
+/**
+ * Returns an entry, or null if it does not exist. It lists by prefix, since browsers log every 404.
+ * @type {(ref: string, key: string, options?: Options & {consistent?: boolean}) => Promise<any>}
+ */
 export async function getEntry(ref, key, {consistent, ...options} = quiet) {
   if (!ref.includes('@') && !state.namespaces.has(ref) && !consistent) return null
   const response = await get(configPath(ref), {prefix: key, limit: 1, consistent}, options).catch(ifMissing(null))
   return response?.body.items.find(entry => entry.key === key) ?? null
 }
 
+/** Returns the current entries of a namespace that match a query. The namespace need not exist. */
+export const getEntries = async (ns, query, options) => !state.namespaces.has(ns) && !query?.consistent ? []
+  : getAll(configPath(ns), {limit: 10000, ...query}, options).catch(ifMissing([]))
+
 /**
- * Returns the request that saves changes to ns as one revision. It is the only way to save settings.
+ * Returns the request that saves changes to ns as one revision. It is the only way to save
+ * settings.
  * @param {[string, {value?: string, type?: string, seal?: boolean, delete?: boolean, ifRevision?: number}][]} changes
  */
 export const batchRequest = (ns, changes) =>
@@ -122,7 +137,9 @@ export const findNote = ({codedNotes = []}, code) => codedNotes.find(note => not
 
 /**
  * Streams the audit log of one namespace, or of all. It calls onEvents with each batch, and returns
- * when the stream ends. position is {since: revision} or {id: last event ID}.
+ * when the stream ends. It starts after the revision since, or after the event id.
+ * @param {string} ns
+ * @param {{since?: number, id?: string}} position
  */
 export async function streamEvents(ns, {since, id}, signal, onEvents) {
   const response = await fetch(`api/v1/audit${ns && '/' + ns}${id ? '' : '?since=' + since}`, {
@@ -145,11 +162,12 @@ export async function streamEvents(ns, {since, id}, signal, onEvents) {
   }
 }
 
+/** @param {Request} request */
 export function curl({method, path, query, headers = {}, body}) {
   const words = ['curl', method && '-X ' + method, '-H "X-API-Key: $KEY"']
   for (const [name, value] of Object.entries(headers)) words.push('-H ' + shellQuote(`${name}: ${value}`))
   if (body) words.push('-d ' + shellQuote(typeof body === 'string' ? body : JSON.stringify(body)))
-  words.push(shellQuote(new URL(`api/v1${path}${queryString(query)}`, location).href))
+  words.push(shellQuote(new URL(`api/v1${path}${queryString(query)}`, location.href).href))
   return words.filter(Boolean).join(' ')
 }
 

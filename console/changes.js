@@ -28,9 +28,12 @@ export function eventDiff(event) {
   if (!isConfigEvent(event)) return h('span.muted', describeEvent(event))
   if (redacted?.oldValue && redacted.newValue) return h('span.muted', 'Values redacted')
 
-  const entry = (value, isRedacted) => value === null ? null : {value, type, isRedacted}
-  const from = entry(event.oldValue, redacted?.oldValue), to = entry(event.newValue, redacted?.newValue)
+  const entry = (value, type, isRedacted) => value === null ? null : {value, type, isRedacted}
+  // An event that keeps the value must have changed the type.
+  const oldType = event.oldType ?? (event.oldValue === event.newValue ? null : type)
+  const from = entry(event.oldValue, oldType, redacted?.oldValue), to = entry(event.newValue, type, redacted?.newValue)
   const change = maskedDiff(key, from, to, label)
   if (!isUnrestrictedAdmin() || !mayLeak(key, from)) return change
-  return h('div.row.redactable', change, button('Redact…', () => redact(namespace, key), {kind: 'small danger', 'aria-label': 'Redact ' + label}))
+  return h('div.row.redactable', change,
+    button('Redact…', () => redact(namespace, key), {kind: 'small danger', 'aria-label': 'Redact ' + label}))
 }

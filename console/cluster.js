@@ -1,14 +1,16 @@
 // The status of the cluster's nodes.
 
 import {pollStatus} from './store.js'
-import {linkButton, badge, icon, pageHeader} from './components.js'
+import {linkButton, badge, icon, pageHeader, recordCell, recordTable} from './components.js'
 import {state, on} from './state.js'
 import {count, duration, mono, number} from './format.js'
 import {h, patch} from './dom.js'
 
 export const isReachable = node => node.role !== 'unreachable'
 
-/** Counts the voting nodes: all of them, those that are reachable, and those that a quorum needs. */
+/**
+ * Counts the voting nodes: all of them, those that are reachable, and those that a quorum needs.
+ */
 export function quorum() {
   const voters = state.cluster.nodes.filter(node => node.voter)
   const up = voters.filter(isReachable).length, needed = Math.floor(voters.length / 2) + 1
@@ -19,36 +21,56 @@ export function quorum() {
 export function assess() {
   const {health, cluster: {nodes, leaderId}} = state, {total, up, needed, isLost} = quorum()
   const reachable = nodes.filter(isReachable), voters = `${up} of ${count(total, 'voting node')}`
-  const hasDiverged = [...Map.groupBy(reachable, node => node.revision).values()].some(same => same.some(node => node.hash !== same[0].hash))
-  if (health.isSilent) return {tone: 'danger', title: `${health.node || 'This node'} is not responding`, detail: 'The table shows the last known state.'}
+  const hasDiverged = [...Map.groupBy(reachable, node => node.revision).values()]
+    .some(same => same.some(node => node.hash !== same[0].hash))
+  if (health.isSilent) {
+    return {
+      tone: 'danger', title: `${health.node || 'This node'} is not responding`,
+      detail: 'The table shows the last known state.',
+    }
+  }
   if (isLost) {
-    const detail = `Only ${voters} can be reached from ${health.node}, and ${needed} are needed. Writes fail and data may be stale until enough nodes return.`
+    const detail = `Only ${voters} can be reached from ${health.node}, and ${needed} are needed. ` +
+      'Writes fail and data may be stale until enough nodes return.'
     return {tone: 'danger', title: 'Quorum is lost', detail}
   }
-  if (hasDiverged) return {tone: 'danger', title: 'A node has diverged', detail: 'Audit log hashes differ at the same revision.'}
-  if (!leaderId) return {tone: 'warning', title: 'No leader', detail: 'Writes fail until an election completes, which usually takes seconds.'}
+  if (hasDiverged) {
+    return {tone: 'danger', title: 'A node has diverged', detail: 'Audit log hashes differ at the same revision.'}
+  }
+  if (!leaderId) {
+    return {
+      tone: 'warning', title: 'No leader',
+      detail: 'Writes fail until an election completes, which usually takes seconds.',
+    }
+  }
 
-  const spare = up - needed, matching = reachable.length === nodes.length ? 'all nodes' : count(reachable.length, 'reachable node')
-  const tolerance = total === 1 ? 'A single node cannot tolerate a failure.'
-    : `${voters} are up. ${spare ? `The cluster can tolerate ${count(spare, 'failure')}.` : 'One more failure would lose quorum.'}`
+  const spare = up - needed
+  const matching = reachable.length === nodes.length ? 'all nodes' : count(reachable.length, 'reachable node')
+  const margin = spare ? `The cluster can tolerate ${count(spare, 'failure')}.` : 'One more failure would lose quorum.'
+  const tolerance = total === 1 ? 'A single node cannot tolerate a failure.' : `${voters} are up. ${margin}`
   const isDegraded = nodes.some(node => !isReachable(node) || node.problems?.length)
-  return {tone: isDegraded ? 'warning' : 'success', title: isDegraded ? 'Degraded' : 'Healthy', detail: `${tolerance} Audit logs match on ${matching}.`}
+  return {
+    tone: isDegraded ? 'warning' : 'success', title: isDegraded ? 'Degraded' : 'Healthy',
+    detail: `${tolerance} Audit logs match on ${matching}.`,
+  }
 }
 
 function nodeRow(node, newest) {
-  const isUp = isReachable(node), behind = newest - node.revision, problems = node.problems ?? (isUp ? [] : ['unreachable'])
-  const cell = (label, ...content) => h('td', {'data-label': label}, h('span', content))
+  const isUp = isReachable(node), behind = newest - node.revision
+  const problems = node.problems ?? (isUp ? [] : ['unreachable'])
   const role = node.role === 'nonvoter' ? 'replica' : node.role
   return h('tr', {id: 'node-' + node.id},
-    h('th', {scope: 'row'}, h('i.dot', {class: !isUp ? 'danger' : problems.length ? 'warning' : 'success'}), mono(node.id),
+    h('th', {scope: 'row'}, h('i.dot', {class: !isUp ? 'danger' : problems.length ? 'warning' : 'success'}),
+      mono(node.id),
       h('p.hint', `${node.address}:${node.apiPort}`, node.id === state.health.node && ' (this node)')),
-    cell('Role', isUp ? badge(role, role === 'leader' && 'info') : '–'),
-    cell('Revision', isUp ? number(node.revision) : '–'),
-    cell('Lag', !isUp ? '–' : [behind ? count(behind, 'revision') : state.cluster.leaderId ? 'none' : 'unknown',
+    recordCell('Role', isUp ? badge(role, role === 'leader' && 'info') : '–'),
+    recordCell('Revision', isUp ? number(node.revision) : '–'),
+    recordCell('Lag', !isUp ? '–' : [behind ? count(behind, 'revision') : state.cluster.leaderId ? 'none' : 'unknown',
       h('p.hint', node.stalenessMs < 0 ? 'staleness unknown' : `at most ${duration(node.stalenessMs)} stale`)]),
-    cell('Version', node.version || '–'),
-    cell('Disk free', node.diskFreeBytes < 0 ? '–' : (node.diskFreeBytes / 1e9).toFixed(0) + ' GB'),
-    cell('Problem', problems.length ? problems.map(problem => badge(problem, isUp ? 'warning' : 'danger')) : h('span.muted', 'none')))
+    recordCell('Version', node.version || '–'),
+    recordCell('Disk free', node.diskFreeBytes < 0 ? '–' : (node.diskFreeBytes / 1e9).toFixed(0) + ' GB'),
+    recordCell('Problem',
+      problems.length ? problems.map(problem => badge(problem, isUp ? 'warning' : 'danger')) : h('span.muted', 'none')))
 }
 
 /** @type {import('./router.js').View} */
@@ -59,8 +81,10 @@ export async function clusterView(route, signal) {
     const {nodes, leaderId, term} = state.cluster, {tone, title, detail} = assess()
     const newest = Math.max(0, ...nodes.filter(isReachable).map(node => node.revision))
     const stat = (label, value) => h('div.card', h('dt', label), h('dd', value))
-    patch(verdict, h('div.callout.verdict', {class: tone}, icon(tone === 'success' ? 'check' : 'alert'), h('div', h('h2', title), h('p', detail))))
-    patch(stats, stat('Nodes up', `${nodes.filter(isReachable).length} of ${nodes.length}`), stat('Leader', leaderId || 'none'),
+    patch(verdict, h('div.callout.verdict', {class: tone}, icon(tone === 'success' ? 'check' : 'alert'),
+      h('div', h('h2', title), h('p', detail))))
+    patch(stats, stat('Nodes up', `${nodes.filter(isReachable).length} of ${nodes.length}`),
+      stat('Leader', leaderId || 'none'),
       stat('Revision', number(newest)), stat('Term', number(term ?? 0)))
     patch(rows, nodes.map(node => nodeRow(node, newest)))
   }
@@ -70,7 +94,9 @@ export async function clusterView(route, signal) {
   const timer = setInterval(() => signal.aborted ? clearInterval(timer) : document.hidden || pollStatus(), 1500)
 
   const columns = ['Node', 'Role', 'Revision', 'Lag', 'Version', 'Disk free', 'Problem']
-  const header = pageHeader({title: 'Cluster', description: 'Updated live.', actions: linkButton('API reference', 'swagger')})
-  const table = h('div.card', h('table.records', {'aria-label': 'Nodes'}, h('thead', h('tr', columns.map(name => h('th', name)))), rows))
+  const header = pageHeader({
+    title: 'Cluster', description: 'Updated live.', actions: linkButton('API reference', 'swagger'),
+  })
+  const table = recordTable('Nodes', columns, rows)
   return {title: 'Cluster', content: [header, verdict, stats, table]}
 }

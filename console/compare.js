@@ -5,48 +5,58 @@ import {copySettings, restore} from './actions.js'
 import {loadLive} from './store.js'
 import {configPath, get} from './api.js'
 import {maskedDiff, mayLeak} from './diff.js'
-import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader, productionBadge} from './components.js'
+import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader,
+  productionBadge} from './components.js'
 import {parseTime} from './time.js'
 import {canWrite, href, viewHref, go} from './state.js'
-import {isSealed, isProduction, isValidNamespace, recipientsKey, recipientsLast} from './services.js'
+import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey, recipientsLast} from './services.js'
 import {count, keyName, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
-/** Parses a namespace with an optional time, such as shop@yesterday. It returns null for invalid input. */
+/**
+ * Parses a namespace with an optional time, such as shop@yesterday. It returns null for invalid
+ * input.
+ */
 function parseRef(text) {
   const [ns, ...rest] = text.trim().split('@'), when = parseTime(rest.join('@'))
   return isValidNamespace(ns) && when !== null ? ns + (when && '@' + when) : null
 }
 
-const validateRef = text => parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}
+const validateRef = text =>
+  parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}
 const namespaceOf = ref => ref.split('@')[0]
 
 /** @type {import('./router.js').View} */
 export async function compareView({ns, args}, signal) {
   const [from = '', to = ns] = args
-  const [left, right] = [from, to].map(value => h('input.mono', {value, required: true, list: 'namespaces', autocomplete: 'off'}))
+  const [left, right] = [from, to]
+    .map(value => h('input.mono', {value, required: true, list: 'namespaces', autocomplete: 'off'}))
   const onsubmit = event => {
     event.preventDefault()
     go(viewHref('compare', parseRef(left.value), parseRef(right.value)))
   }
   const form = h('form.compare-form', {onsubmit}, field('From', left, validateRef), field('To', right, validateRef),
-    h('div.row', button('Compare', null, {type: 'submit'}), linkButton('Swap', viewHref('compare', to, from), {kind: 'quiet'})))
+    h('div.row', button('Compare', null, {type: 'submit'}),
+      linkButton('Swap', viewHref('compare', to, from), {kind: 'quiet'})))
 
   const canCopy = !to.includes('@') && canWrite(to) && from !== to, isRestore = namespaceOf(from) === to
   const selected = new Set(), summary = h('div', {role: 'status'}), selection = h('div')
   let rows = []
   // Restoring a revision may delete a key, but copying from another namespace never does.
   const isSelectable = row => canCopy && (isRestore || row.from)
-  const selectAll = checkbox('Select all', false, ({target}) => select(rows.filter(row => isSelectable(row) && row.key !== recipientsKey), target.checked))
+  const selectAll = checkbox('Select all', false,
+    ({target}) => select(rows.filter(row => isSelectable(row) && row.key !== recipientsKey), target.checked))
   const table = pagedTable({
     kind: 'matrix comparison', label: 'Differences',
     signatureOf: row => JSON.stringify([row.key, row.from?.revision, row.to?.revision, selected.has(row.key)]),
     renderRow: row => h('tr',
-      canCopy && h('td.select', isSelectable(row) && checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
+      canCopy && h('td.select', isSelectable(row) &&
+        checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
       h('th.key', {scope: 'row'}, keyName(row.key)), sides(row, from, to)),
   })
   fill(table.head, canCopy && h('th.select', selectAll), h('th.key', 'Key'),
-    [from, to].map(ref => h('th', {class: isProduction(namespaceOf(ref)) && 'production'}, h('a', {href: href(ref)}, ref))))
+    [from, to].map(ref =>
+      h('th', {class: isProduction(namespaceOf(ref)) && 'production'}, h('a', {href: href(ref)}, ref))))
 
   function select(rows, isSelected) {
     for (const {key} of rows) if (isSelected) selected.add(key); else selected.delete(key)
@@ -56,17 +66,19 @@ export async function compareView({ns, args}, signal) {
   function draw() {
     for (const key of selected) if (!rows.some(row => row.key === key)) selected.delete(key)
     table.show(rows, emptyState('check', 'No differences'))
-    const copy = () => isRestore ? restore(from, [...selected]) : copySettings({from, to, keys: [...selected]})
+    const copy = () => isRestore ? restore(from, [...selected]) : copySettings(from, to, [...selected])
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button(isRestore ? 'Restore…' : `Copy to ${to}…`, copy, {kind: 'primary'})))
   }
 
   await loadLive(signal, event => [from, to].includes(event.namespace), async () => {
     try {
-      const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal}) : {body: {items: [], pagination: {}}}
+      const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal})
+        : {body: {items: [], pagination: {}}}
       rows = body.items.toSorted(recipientsLast)
       table.element.hidden = !from || !to
-      fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ', count(rows.length, 'setting differs', 'settings differ'), '.',
+      fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ',
+        count(rows.length, 'setting differs', 'settings differ'), '.',
         canCopy && ` Select settings to ${isRestore ? 'restore' : 'copy to ' + to}.`))
       draw()
     } catch (error) { // keep the form, so that the user can correct it
@@ -75,17 +87,22 @@ export async function compareView({ns, args}, signal) {
       fill(summary, callout('danger', error.detail))
     }
   })
-  const header = pageHeader({crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Compare', badges: productionBadge(ns)})
+  const header = pageHeader({
+    crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Compare', badges: productionBadge(ns),
+  })
   return {title: 'Compare', content: [header, form, summary, table.element], selection}
 }
 
 /** Renders the two entries of a row in columns, or as a diff if both exist and either is long. */
 function sides({key, from, to}, ...refs) {
-  const isLong = [from, to].some(entry => entry && !isSealed(entry.value) && (entry.value.length > 80 || entry.value.includes('\n')))
+  const isLong = [from, to]
+    .some(entry => entry && !isSealed(entry.value) && (entry.value.length > 80 || entry.value.includes('\n')))
   const isPast = refs.some(ref => ref.includes('@')), isMasked = entry => isPast && mayLeak(key, entry)
-  if (from && to && (isLong || isMasked(from) || isMasked(to))) return h('td.both', {colspan: 2}, maskedDiff(key, from, to))
+  if (from && to && (isLong || isMasked(from) || isMasked(to))) {
+    return h('td.both', {colspan: 2}, maskedDiff(key, from, to))
+  }
   const labelOf = ref => ({'data-environment': ref, 'data-production': isProduction(namespaceOf(ref))})
   return [from, to].map((entry, i) => h('td.cell', {class: !entry && 'missing', ...labelOf(refs[i])}, h('div',
     !entry ? badge('Missing', 'warning') : isMasked(entry) ? maskedDiff(key, null, entry) : valuePreview(entry),
-    from && to && from.type !== to.type && badge(typeName(entry.type)))))
+    from && to && typeOf(from) !== typeOf(to) && badge(typeName(typeOf(entry))))))
 }

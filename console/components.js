@@ -1,7 +1,7 @@
 import {href} from './state.js'
-import {isProduction} from './services.js'
+import {isProduction, isSpelledIn} from './services.js'
 import {count} from './format.js'
-import {$, h, fill, renderList} from './dom.js'
+import {$, h, fill, query, renderList} from './dom.js'
 
 // Outlines on a 16 × 16 grid.
 const icons = {
@@ -29,10 +29,17 @@ export function icon(name) {
   return svg
 }
 
-/** Creates a button. kind lists any of primary, danger, quiet and small; icon names an icon. */
+/**
+ * kind lists any of primary, danger, quiet and small, and icon names an icon. The rest are
+ * attributes.
+ * @typedef {{kind?: string, icon?: string, [attribute: string]: any}} ButtonOptions
+ */
+
+/** @type {(label: any, onclick: ?Function, options?: ButtonOptions) => HTMLButtonElement} */
 export const button = (label, onclick, {kind, icon: name, ...props} = {}) =>
   h('button.button', {type: 'button', onclick, class: kind, ...props}, name && icon(name), label)
 
+/** @type {(label: any, href: string, options?: ButtonOptions) => HTMLAnchorElement} */
 export const linkButton = (label, href, {kind, icon: name, ...props} = {}) =>
   h('a.button', {href, class: kind, ...props}, name && icon(name), label)
 
@@ -41,6 +48,8 @@ export const toggle = (label, isOn, onclick) =>
 
 export const checkbox = (label, checked, onchange) =>
   h('label.checkbox', h('input', {type: 'checkbox', 'aria-label': label, checked, onchange}))
+
+export const setChecked = (checkbox, checked) => { checkbox.control.checked = checked }
 
 /** tone is info, success, warning, danger or production, and defaults to neutral. */
 export const badge = (label, tone) => h('span.badge', {class: tone}, label)
@@ -53,9 +62,13 @@ export const emptyState = (name, title, ...content) =>
 export const revisionLink = (ns, revision, key) =>
   h('a.revision', {href: href(`${ns}@${revision}`, key), title: 'View as of this revision'}, '@' + revision)
 
-/** Renders the top of a page. crumbs are [label, href] pairs. */
+/**
+ * Renders the top of a page. crumbs are [label, href] pairs.
+ * @param {{title: any, crumbs?: string[][], badges?: any, description?: any, actions?: any}} parts
+ */
 export const pageHeader = ({crumbs, title, badges, description, actions}) => h('div.page-header',
-  crumbs && h('nav.crumbs', {'aria-label': 'Breadcrumbs'}, crumbs.map(([label, href]) => [h('a', {href}, label), icon('chevron')])),
+  crumbs && h('nav.crumbs', {'aria-label': 'Breadcrumbs'},
+    crumbs.map(([label, href]) => [h('a', {href}, label), icon('chevron')])),
   h('div.page-title', h('h1', title), badges),
   description && h('p.page-description', description),
   actions && h('div.page-actions', actions))
@@ -63,36 +76,82 @@ export const pageHeader = ({crumbs, title, badges, description, actions}) => h('
 export const filterField = (label, oninput) =>
   h('input.filter', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off', oninput})
 
-/** Returns a function that reports whether a text contains every word in field. */
+/**
+ * Returns a function that reports whether each word in field is in a text, or in any spelling of a
+ * key.
+ */
 export function matcher(field) {
   const words = field.value.toLowerCase().split(/\s+/).filter(Boolean)
-  return text => words.every(word => text.toLowerCase().includes(word))
+  return (text, key = '') => words.every(word => text.toLowerCase().includes(word) || isSpelledIn(key, word))
 }
 
 /** Creates a dropdown menu of buttons and links. */
 export const menu = (label, ...items) =>
   h('details.menu', h('summary.button', label, icon('chevron')), h('div.menu-items', items))
 
+const openMenus = () => [...document.querySelectorAll('details')].filter(menu => menu.matches('.menu[open]'))
+
 // A menu closes when an item is chosen, and when the click or the focus goes elsewhere.
-addEventListener('click', ({target}) => {
-  for (const open of document.querySelectorAll('.menu[open]')) {
-    if (open.firstChild.contains(target)) continue
-    if (open.contains(document.activeElement)) open.firstChild.focus()
-    open.open = false
+addEventListener('click', event => {
+  for (const menu of openMenus()) {
+    const summary = query('summary', menu)
+    if (event.composedPath().includes(summary)) continue
+    if (menu.contains(document.activeElement)) summary.focus()
+    menu.open = false
   }
 })
-addEventListener('focusin', ({target}) => { // Safari focuses an ancestor of a clicked button
-  for (const open of document.querySelectorAll('.menu[open]')) open.open = open.contains(target) || target.contains(open)
+addEventListener('focusin', () => { // Safari focuses an ancestor of a clicked button
+  const focused = document.activeElement
+  for (const menu of openMenus()) menu.open = menu.contains(focused) || focused.contains(menu)
 })
 
-/** Labels a form control. validate, if given, receives its trimmed text and returns {error} or {hint}. */
+/**
+ * Creates a table of records, whose cells come from recordCell. On a narrow screen they are
+ * stacked.
+ */
+export const recordTable = (label, columns, body) =>
+  h('div.card', h('table.records', {'aria-label': label},
+    h('thead', h('tr', columns.map(name => h('th', name)))), body))
+
+export const recordCell = (label, ...content) => h('td', {'data-label': label}, h('div', content))
+
+/**
+ * Creates the buttons that reveal a secret field inside box, and that call setValue with a random
+ * value.
+ */
+export function secretTools(box, setValue, name = 'the value') {
+  const show = isRevealed => {
+    box.classList.toggle('revealed', isRevealed)
+    reveal.textContent = isRevealed ? 'Hide' : 'Reveal'
+    reveal.ariaLabel = `${reveal.textContent} ${name}`
+  }
+  const reveal = button('', () => show(!box.matches('.revealed')), {kind: 'small'})
+  show(false)
+  return h('div.row', reveal,
+    button('Generate', () => setValue(randomSecret()), {kind: 'small', 'aria-label': 'Generate ' + name}))
+}
+
+/**
+ * Returns 32 random letters and digits (190 bits), which need no quoting in a URL, a shell or a
+ * file.
+ */
+function randomSecret() {
+  const alphabet = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789'
+  return [...crypto.getRandomValues(new Uint32Array(32))].map(n => alphabet[n % alphabet.length]).join('')
+}
+
+/**
+ * Labels a form control. validate, if given, receives its trimmed text and returns {error},
+ * {warning} or {hint}.
+ */
 export function field(label, control, validate) {
   const note = h('p.hint', {role: 'status'})
   const check = () => {
-    const {error = '', hint = ''} = validate(control.value.trim())
+    const {error = '', warning = '', hint = ''} = validate(control.value.trim())
     control.setCustomValidity(error)
     note.classList.toggle('error', !!error)
-    fill(note, control.value && error || hint)
+    note.classList.toggle('warning', !!warning)
+    fill(note, control.value && error || warning || hint)
   }
   control.ariaLabel = label
   if (validate) {
@@ -136,7 +195,7 @@ export function pagedTable({kind, label, signatureOf, renderRow}) {
 /**
  * Opens the modal dialog, or replaces its content. ns is the namespace that it changes. onSubmit
  * runs when the user presses Enter or the submit button.
- * @returns {HTMLFormElement}
+ * @param {{title: any, ns?: string, body: any, actions: any, onSubmit?: Function, isWide?: boolean}} dialog
  */
 export function openDialog({title, ns = '', body, actions, onSubmit = closeDialog, isWide}) {
   const dialog = $('dialog')
@@ -147,7 +206,7 @@ export function openDialog({title, ns = '', body, actions, onSubmit = closeDialo
   dialog.classList.toggle('production', isProduction(ns))
   dialog.replaceChildren(form)
   if (!dialog.open) dialog.showModal()
-  const first = form.querySelector('[data-autofocus]') ?? form.querySelector('[type=submit]:enabled, .dialog-actions > :last-child')
+  const first = query('[data-autofocus]', form) ?? query('[type=submit]:enabled, .dialog-actions > :last-child', form)
   first.focus()
   return form
 }
@@ -167,7 +226,8 @@ let toastTimer
 
 export function toast(...content) {
   const dismiss = () => fill($('toast'))
-  fill($('toast'), h('span', content), button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': 'Dismiss message'}))
+  fill($('toast'), h('span', content),
+    button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': 'Dismiss message'}))
   clearTimeout(toastTimer)
   toastTimer = setTimeout(dismiss, 15e3)
 }

@@ -2,50 +2,54 @@
 // #/checkout@1187/db/pool/max.
 //
 // This is the entry point. A module may import only the modules listed below it:
-//   console.js    startup
-//   keyboard.js   keyboard shortcuts
-//   shell.js      navigation, the search field and notices
-//   help.js       the account and help dialog
-//   signin.js     signing in and out
+//   console.js       startup
+//   keyboard.js      keyboard shortcuts
+//   shell.js         navigation, the search field and notices
+//   help.js          the account and help dialog
+//   signin.js        signing in and out
 // Views:
-//   home.js       the list of services
-//   service.js    the matrix of a service's environments
-//   namespace.js  the table of a namespace
-//   setting.js    the side panel of one setting
-//   history.js    the audit log
-//   compare.js    comparing namespaces and revisions
-//   search.js     search across namespaces
-//   cluster.js    the status of the nodes
-//   access.js     API keys
-//   tables.js     parts that several views share
-//   import.js     importing a file
-//   export.js     file formats and export
-//   timeline.js   time travel
-//   changes.js    rendering audit events
+//   home.js          the list of services
+//   service.js       the matrix of a service's environments
+//   namespace.js     the table of a namespace
+//   setting.js       the side panel of one setting
+//   history.js       the audit log
+//   applications.js  the applications of a namespace
+//   sharing.js       the recipients, secrets and readers of a namespace
+//   compare.js       comparing namespaces and revisions
+//   search.js        search across namespaces
+//   cluster.js       the status of the nodes
+//   access.js        API keys
+//   promote.js       promoting settings to another environment
+//   tables.js        parts that several views share
+//   import.js        importing a file
+//   export.js        file formats and export
+//   timeline.js      time travel
+//   readers.js       rendering who has read what
+//   changes.js       rendering audit events
 // Writing:
-//   editor.js     the form that edits a value
-//   actions.js    create, rename, copy, delete, undo, restore and redact
-//   drafts.js     unsaved edits and conflicts
-//   review.js     reviewing and sending a write
-//   programs.js   following a rollout
-//   rollout.js    the rules for tallying a rollout, shared with the CLI
-//   secrets.js    recipients, and describing secrets
-//   rules.js      validation rules
+//   editor.js        the form that edits a value
+//   actions.js       create, rename, copy, delete, undo, restore and redact
+//   drafts.js        unsaved edits and conflicts
+//   review.js        reviewing and sending a write
+//   programs.js      following a rollout
+//   rollout.js       the rules for tallying a rollout, shared with the CLI
+//   secrets.js       recipients, and describing secrets
+//   rules.js         validation rules
 // Infrastructure:
-//   router.js     URLs and switching views
-//   store.js      loading data and keeping it current
-//   api.js        the API client and the request bar
-//   diff.js       diffs and three-way merge
-//   duration.js   the duration picker for temporary changes
-//   textarea.js   a text area for values of any size
-//   components.js buttons, badges, tables and dialogs
-//   time.js       parsing times and durations
-//   password.js   detecting values that look like passwords
-//   patterns.js   the patterns of password detection, shared with the CLI
-//   state.js      shared state, permissions and drafts
-//   services.js   conventions for services, environments and secrets
-//   format.js     formatting numbers, times and text
-//   dom.js        DOM helpers
+//   router.js        URLs and switching views
+//   store.js         loading data and keeping it current
+//   api.js           the API client and the request bar
+//   diff.js          diffs and three-way merge
+//   duration.js      the duration picker for temporary changes
+//   textarea.js      a text area for values of any size
+//   components.js    buttons, badges, tables and dialogs
+//   time.js          parsing times and durations
+//   password.js      detecting values that look like passwords
+//   patterns.js      the patterns of password detection, shared with the CLI
+//   state.js         shared state, permissions and drafts
+//   services.js      conventions for services, environments and secrets
+//   format.js        formatting numbers, times and text
+//   dom.js           DOM helpers
 import {onKeyDown} from './keyboard.js'
 import {startShell} from './shell.js'
 import {extractKey, showSignIn, hideSignIn, finishSSO} from './signin.js'
@@ -54,7 +58,7 @@ import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
 import {clusterView} from './cluster.js'
 import {views, navigate} from './router.js'
-import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
+import {resync, connect, disconnect, pollStatus, pollFailures, isRedaction} from './store.js'
 import {send} from './api.js'
 import {toast, showError} from './components.js'
 import {state, on, emit, tabStorage, deviceStorage, drafts} from './state.js'
@@ -62,6 +66,8 @@ import {$, fill, lazy} from './dom.js'
 
 const {settingView} = lazy('./setting.js')
 const {historyView} = lazy('./history.js')
+const {applicationsView} = lazy('./applications.js')
+const {sharingView} = lazy('./sharing.js')
 const {compareView} = lazy('./compare.js')
 const {searchView} = lazy('./search.js')
 const {accessView} = lazy('./access.js')
@@ -70,6 +76,7 @@ const {importView} = lazy('./import.js')
 Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
   compare: compareView, search: searchView, cluster: clusterView, access: accessView, import: importView,
+  applications: applicationsView, sharing: sharingView,
 })
 
 const isSignedIn = () => !!state.me.role && !$('signin')
@@ -114,8 +121,14 @@ async function start() {
 
 /** Loads all remaining modules now, so that the web UI keeps working if the node goes down. */
 function finishLoading() {
+  poll()
+  const modules = ['setting', 'history', 'applications', 'sharing', 'compare', 'search', 'import', 'promote', 'help']
+  for (const name of modules) import(`./${name}.js`)
+}
+
+function poll() {
   pollStatus()
-  for (const name of ['setting', 'history', 'compare', 'search', 'import', 'help']) import(`./${name}.js`)
+  pollFailures()
 }
 
 on('unauthorized', detail => {
@@ -143,10 +156,10 @@ addEventListener('beforeunload', event => { if (drafts.size) event.preventDefaul
 
 addEventListener('visibilitychange', () => { // all tabs share six connections to a node
   if (document.hidden || !isSignedIn()) return disconnect()
-  pollStatus()
+  poll()
   connect()
 })
-setInterval(() => !document.hidden && isSignedIn() && pollStatus(), 5000)
+setInterval(() => !document.hidden && isSignedIn() && poll(), 5000)
 
 startShell()
 start()

@@ -1,6 +1,6 @@
 import {button} from './components.js'
 import {mayBePassword} from './password.js'
-import {isSealed} from './services.js'
+import {isSealed, isReencryption, typeOf} from './services.js'
 import {count, markInvisible, typeName} from './format.js'
 import {h} from './dom.js'
 
@@ -12,14 +12,18 @@ function edits(a, b) {
   while (start < n && start < m && a[start] === b[start]) start++
   while (n > start && m > start && a[n - 1] === b[m - 1]) n--, m--
   const all = (op, items) => items.map(item => [op, item]), before = a.slice(start, n), after = b.slice(start, m)
-  return [...all(' ', a.slice(0, start)), ...shortest(before, after) || [...all('-', before), ...all('+', after)], ...all(' ', a.slice(n))]
+  return [
+    ...all(' ', a.slice(0, start)), ...shortest(before, after) || [...all('-', before), ...all('+', after)],
+    ...all(' ', a.slice(n)),
+  ]
 }
 
 // shortest implements Myers' diff algorithm (1986). Diagonal k holds the positions where a is k
 // items ahead of b, and reached holds the furthest index into a on each diagonal after a given
 // number of insertions and deletions. It returns null after 1,000 of those.
 function shortest(a, b) {
-  const n = a.length, m = b.length, limit = Math.min(n + m, 1000), reached = new Int32Array(2 * limit + 3), zero = limit + 1, rounds = []
+  const n = a.length, m = b.length, limit = Math.min(n + m, 1000), reached = new Int32Array(2 * limit + 3)
+  const zero = limit + 1, rounds = []
   const isInsertion = (from, k, steps) => k === -steps || k !== steps && from[zero + k - 1] < from[zero + k + 1]
   for (let steps = 0; steps <= limit; steps++) {
     rounds.push(reached.slice())
@@ -36,7 +40,8 @@ function shortest(a, b) {
     const script = []
     let i = n, j = m
     for (; steps > 0; steps--) {
-      const from = rounds[steps], k = i - j, isNew = isInsertion(from, k, steps), next = isNew ? k + 1 : k - 1, end = from[zero + next]
+      const from = rounds[steps], k = i - j, isNew = isInsertion(from, k, steps), next = isNew ? k + 1 : k - 1
+      const end = from[zero + next]
       for (; i > end && j > end - next; i--, j--) script.push([' ', a[i - 1]])
       script.push(isNew ? ['+', b[--j]] : ['-', a[--i]])
     }
@@ -45,7 +50,7 @@ function shortest(a, b) {
   }
 }
 
-// merge performs a three-script merge by line. It returns null if the changes overlap.
+// merge performs a three-way merge by line. It returns null if the changes overlap.
 export function merge(base, mine, theirs) {
   const lines = base.split('\n')
   const hunks = text => {
@@ -58,15 +63,16 @@ export function merge(base, mine, theirs) {
     }
     return out
   }
-  const all = [...hunks(mine), ...hunks(theirs)].sort((a, b) => b.from - a.from) // last first, to keep line numbers valid
+  // Last first, to keep line numbers valid.
+  const all = [...hunks(mine), ...hunks(theirs)].sort((a, b) => b.from - a.from)
   if (all.some((hunk, i) => i > 0 && hunk.to >= all[i - 1].from)) return null
   for (const {from, to, put} of all) lines.splice(from, to - from, ...put)
   return lines.join('\n')
 }
 
 /**
- * Gives an edited text, whose lines end in \n, the line endings of the original. Unchanged lines keep
- * their own, and the others get that of the first line.
+ * Gives an edited text, whose lines end in \n, the line endings of the original. Unchanged lines
+ * keep their own, and the others get that of the first line.
  */
 export function restoreLineEndings(original, edited) {
   if (!original.includes('\r')) return edited
@@ -105,8 +111,12 @@ const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : 
  * unified diff with three lines of context.
  */
 export function diff(from, to) {
+  // A writer can forge a label.
+  if (isReencryption(from?.value, to?.value)) return h('span.muted', 're-encrypted (unverified)')
   let old = displayed(from), now = displayed(to)
-  const retyped = from && to && from.type !== to.type && h('span.muted', ` ${typeName(from.type)} → ${typeName(to.type)}`)
+  const [oldType, newType] = [from, to].map(entry => entry && typeOf(entry))
+  const retyped = from && to && oldType !== newType &&
+    h('span.muted', ` ${typeName(oldType ?? 'another type')} → ${typeName(newType)}`)
   if (isShort(old) && isShort(now) || to?.isSummary) {
     return h('span.inline-diff',
       old === null ? h('span.muted', 'new ') : [h('del', markInvisible(old || '""')), h('span.muted', ' → ')],
@@ -123,14 +133,17 @@ export function diff(from, to) {
     const isSame = script[start][0] === ' '
     while (end < script.length && (script[end][0] === ' ') === isSame) end++
     const hunk = script.slice(start, end)
-    hunks.push(isSame ? unchangedLines(hunk.map(([, line]) => line), start === 0, end === script.length) : changedLines(hunk, isSingleLine))
+    hunks.push(isSame ? unchangedLines(hunk.map(([, line]) => line), start === 0, end === script.length)
+      : changedLines(hunk, isSingleLine))
   }
   const lines = hunks.flat(), limit = 2000
-  return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit), lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
+  return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit),
+    lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
 }
 
 /** Reports whether either side of a change may be a password. */
-export const mayLeak = (key, ...entries) => entries.some(entry => entry && !entry.isSummary && !entry.isRedacted && mayBePassword(key, entry.value))
+export const mayLeak = (key, ...entries) =>
+  entries.some(entry => entry && !entry.isSummary && !entry.isRedacted && mayBePassword(key, entry.value))
 
 /**
  * Like diff, but a possible password or a very large value appears only on request. label names the
@@ -147,7 +160,10 @@ export function maskedDiff(key, from, to, label = key) {
   }
   const mask = h('span.inline-diff.masked', h('span.muted', !from ? 'new ' : to ? 'changed ' : 'deleted '),
     isLarge ? button('Show diff', reveal, {kind: 'small', 'aria-label': 'Show diff: ' + label})
-      : button('•••••• Show', reveal, {kind: 'small', 'aria-label': 'Show value: ' + label, title: 'Hidden because it may be a password'}))
+      : button('•••••• Show', reveal, {
+        kind: 'small', 'aria-label': 'Show value: ' + label,
+        title: 'Hidden because it may be a password. It is not encrypted.',
+      }))
   return mask
 }
 
@@ -161,7 +177,10 @@ function unchangedLines(lines, isFirst, isLast) {
   return [...render(lines.slice(0, from)), more, ...render(lines.slice(to))]
 }
 
-/** Renders replaced lines, and highlights the words that differ. Only a single-line value has its indent labelled. */
+/**
+ * Renders replaced lines, and highlights the words that differ. Only a single-line value has its
+ * indent labelled.
+ */
 function changedLines(hunk, isSingleLine) {
   const [removed, added] = ['-', '+'].map(side => hunk.filter(([op]) => op === side).map(([, line]) => line))
   const word = new RegExp(String.raw`\w+|\s+|\p{RGI_Emoji}|.`, 'gv') // as a literal, it would slow down startup
@@ -176,7 +195,8 @@ function changedLines(hunk, isSingleLine) {
     const text = markInvisible(word, isSingleLine && i === 0, i === all.length - 1)
     return op === ' ' ? text : h('b', text)
   })
-  const plain = line => line ? markInvisible(line, isSingleLine) : h('span.invisible', {'data-label': 'empty line'}, ' ')
+  const plain = line =>
+    line ? markInvisible(line, isSingleLine) : h('span.invisible', {'data-label': 'empty line'}, ' ')
   const render = (tag, side) => (line, i) => h(tag, wordEdits[i] ? highlight(wordEdits[i], side) : plain(line))
   return [...removed.map(render('del', '-')), ...added.map(render('ins', '+'))]
 }

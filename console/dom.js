@@ -1,4 +1,15 @@
-export const $ = id => document.getElementById(id)
+/**
+ * @template {string} Name
+ * @typedef {Name extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[Name] : HTMLElement} ElementOf
+ */
+
+/** @typedef {{dialog: 'dialog', find: 'input', 'as-of': 'input'}} TagsByID */
+
+/** @type {<ID extends string>(id: ID) => ID extends keyof TagsByID ? ElementOf<TagsByID[ID]> : HTMLElement} */
+export const $ = id => /** @type {any} */ (document.getElementById(id))
+
+/** @type {(selector: string, root?: ParentNode) => HTMLElement} */
+export const query = (selector, root = document) => root.querySelector(selector)
 
 const nodesOf = children => children.flat(Infinity).filter(child => child || child === 0)
 const properties = new Set(['value', 'disabled', 'checked'])
@@ -6,7 +17,11 @@ const properties = new Set(['value', 'disabled', 'checked'])
 /**
  * Creates an element, as in h('a.key', {href: '#/'}, 'text', child). Strings become text, never
  * HTML. Children may be nested in arrays, and falsy ones are skipped.
- * @returns {HTMLElement}
+ * @template {string} Tag
+ * @param {Tag} tag
+ * @param {any} [props]  the attributes, or the first child
+ * @param {...any} children
+ * @returns {ElementOf<Tag extends `${infer Name}.${string}` ? Name : Tag>}
  */
 export function h(tag, props, ...children) {
   const [name, ...classes] = tag.split('.')
@@ -23,10 +38,12 @@ export function h(tag, props, ...children) {
     else element.setAttribute(name, value === true ? '' : value)
   }
   element.append(...nodesOf(children))
-  return element
+  return /** @type {any} */ (element)
 }
 
-/** Runs update. If that replaces the focused control, the one with the same label gets the focus. */
+/**
+ * Runs update. If that replaces the focused control, the one with the same label gets the focus.
+ */
 function keepingFocus(box, update) {
   const focused = document.activeElement
   const labelOf = element => element.ariaLabel || element.getAttribute('href') || element.textContent
@@ -73,8 +90,10 @@ export function renderList(box, items, signatureOf, render) {
 }
 
 /**
- * Imports functions on first use, as in const {undo} = lazy('./actions.js'). They become async. Each
- * module costs a request, so this keeps the first view from waiting for those that it does not need.
+ * Imports functions on first use, as in const {undo} = lazy('./actions.js'). They become async.
+ * Each module costs a request, so this keeps the first view from waiting for those that it does not
+ * need.
+ * @returns {Record<string, (...args: any[]) => Promise<any>>}
  */
 export const lazy = path => new Proxy({}, {get: (_, name) => async (...args) => (await import(path))[name](...args)})
 

@@ -6,16 +6,17 @@ import {h} from './dom.js'
 const maxSeconds = 30 * 86400
 
 /**
- * Creates the picker that makes a change temporary. In the result, revert is the API parameter, such
- * as 90m, or '' for a permanent change.
+ * Creates the picker that makes a change temporary. In the result, revert is the API parameter,
+ * such as 90m, or '' for a permanent change.
  */
 export function durationPicker(initial = '', onChange) {
   let enteredAt
   const input = h('input', {
     value: initial, placeholder: '30 min, until 18:00', 'aria-label': 'Custom duration', autocomplete: 'off',
-    oninput: () => { update(); onChange() },
+    oninput,
   })
-  const presets = ['', '15 min', '1 h'].map(text => button(text || 'Permanent', () => { input.value = text; input.oninput() }))
+  const presets = ['', '15 min', '1 h']
+    .map(text => button(text || 'Permanent', () => { input.value = text; oninput() }))
   const note = h('p.hint', {role: 'status'})
   const seconds = () => picker.text && secondsUntil(picker.text, enteredAt)
 
@@ -34,9 +35,15 @@ export function durationPicker(initial = '', onChange) {
     },
   }
 
+  function oninput() {
+    update()
+    onChange()
+  }
+
   function update() {
     enteredAt = new Date()
-    note.textContent = picker.error || (seconds() && 'Reverts automatically ' + deadline(new Date(Date.now() + seconds() * 1000)))
+    note.textContent = picker.error ||
+      (seconds() && 'Reverts automatically ' + deadline(new Date(Date.now() + seconds() * 1000)))
     note.classList.toggle('error', !!picker.error)
     for (const preset of presets) preset.ariaPressed = String(preset.textContent === (picker.text || 'Permanent'))
   }

@@ -5,10 +5,10 @@ import {describeSecret} from './secrets.js'
 import {typeError, rangeError, isDecimal} from './rules.js'
 import {largeTextArea} from './textarea.js'
 import {formatJSON, restoreLineEndings} from './diff.js'
-import {button, linkButton, toggle} from './components.js'
+import {button, linkButton, secretTools, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
 import {on, getDraft, setDraft, listDrafts, href} from './state.js'
-import {isSealed, recipientsKey} from './services.js'
+import {isSealed, typeOf, recipientsKey} from './services.js'
 import {byteSize, isBooleanText, markInvisible, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -31,7 +31,8 @@ const plainControl = input => ({element: input, input, get value() { return inpu
 
 function listControl(value, choices, oninput) {
   const options = [...new Set([...choices.includes(value) ? [] : [value], ...choices])]
-  const input = h('select.mono', {'aria-label': 'Value', oninput}, options.map(option => h('option', {value: option}, option || '(empty)')))
+  const input = h('select.mono', {'aria-label': 'Value', oninput},
+    options.map(option => h('option', {value: option}, option || '(empty)')))
   input.value = value
   return plainControl(input)
 }
@@ -40,7 +41,7 @@ const numberControl = (value, {min, max}, oninput) =>
   plainControl(h('input.mono', {type: 'number', step: 'any', min, max, value, 'aria-label': 'Value', oninput}))
 
 /** @returns {Control} */
-function textControl(value, isFile, onInput) {
+export function textControl(value, isFile, onInput) {
   const area = largeTextArea(value, onInput)
   area.field.classList.toggle('file', isFile)
   return {
@@ -55,32 +56,40 @@ function textControl(value, isFile, onInput) {
 function fittedControl({value, type}, rules, onInput) {
   const lists = rules.filter(rule => rule.choices).map(rule => rule.choices), range = rules.find(rule => rule.min)
   const choices = lists[0]?.filter(choice => lists.every(list => list.includes(choice)))
-  const isBoolean = choices ? choices.length === 2 && choices.every(isBooleanText) : type === 'bool' || isBooleanText(value)
+  const isBoolean = choices ? choices.length === 2 && choices.every(isBooleanText)
+    : type === 'bool' || isBooleanText(value)
   if (isBoolean && (!value || isBooleanText(value))) return switchControl(value, onInput)
   if (choices) return listControl(value, choices, onInput)
   if (range && (!value || isDecimal(value))) return numberControl(value, range, onInput)
   return null
 }
 
+export const isPlainEnter = event =>
+  event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey && !event.isComposing
+
 export const describeRules = rules => rules.map(({text, source}) =>
   h('p.hint.rule', 'Rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
 
 /**
- * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here, so
- * its editor starts empty. So does one with prefersSecret, which preselects Secret.
+ * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here,
+ * so its editor starts empty. So does one with prefersSecret, which preselects Secret. A new
+ * setting starts with newType.
  */
-export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}) {
+export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref, signal}) {
   const draft = getDraft(ns, key), base = draft ? draft.base : entry, wasSecret = isSealed(base?.value)
-  const initial = draft ?? {value: wasSecret || prefersSecret ? '' : base?.value ?? '', type: base?.type ?? 'string'}
+  const initial = draft ?? {
+    value: wasSecret || prefersSecret ? '' : base?.value ?? '', type: base ? typeOf(base) : newType,
+  }
   let control, isFitted, debounce
-  let isSecretChosen = !!base || !!draft || prefersSecret // an existing value never becomes a secret automatically
+  let isSecretChosen = wasSecret || !!draft || prefersSecret // until then, Secret follows the input
 
   const types = new Set(['string', 'number', 'bool', 'json', initial.type])
   const type = h('select', {'aria-label': 'Type', onchange: () => { drawControl(); update() }},
     [...types].map(name => h('option', {value: name}, typeName(name))))
   type.value = initial.type
   const secret = h('input', {
-    type: 'checkbox', checked: wasSecret || (draft ? !!draft.isSecret : prefersSecret), disabled: wasSecret || key === recipientsKey,
+    type: 'checkbox', checked: wasSecret || (draft ? !!draft.isSecret : prefersSecret),
+    disabled: wasSecret || key === recipientsKey,
     onchange() {
       isSecretChosen = true
       if (!secret.checked && !control.value) control.value = base?.value ?? ''
@@ -90,9 +99,17 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
   })
   const controlBox = h('div.stack'), note = h('p.hint', {role: 'status'}), rejection = h('div', {role: 'alert'})
   const format = button('Format', () => { control.value = formatJSON(control.value); update() }, {kind: 'small'})
-  const asText = button('Edit as text', () => { drawControl(true); validate(); control.input.focus() }, {kind: 'small quiet'})
+  const asText = button('Edit as text', () => { drawControl(true); validate(); control.input.focus() },
+    {kind: 'small quiet'})
+  const tools = secretTools(controlBox, value => {
+    control.value = value
+    type.value = 'string'
+    isSecretChosen = true
+    update()
+  })
   const reviewButton = button('Review', submit, {kind: 'primary', id: 'review'})
-  const keep = linkButton('Keep and close', closeHref, {title: 'Edit other settings, then save them all as one revision'})
+  const keep = linkButton('Keep and close', closeHref,
+    {title: 'Edit other settings, then save them all as one revision'})
   const discard = button('Discard', () => setDraft(ns, key, null), {kind: 'quiet'})
 
   function drawControl(wantsText) {
@@ -103,8 +120,8 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
     control = fitted || textControl(value, isFile, onTyping)
     control.input.dataset.autofocus = ''
     control.input.onkeydown = event => { // a stray newline would corrupt a one-line value
-      const isPlainEnter = event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey && !event.isComposing
-      if (!isPlainEnter || isFile || control.value.includes('\n') || !event.target.matches('input, textarea')) return
+      const isOneLine = !isFile && !control.value.includes('\n') && event.target.matches('input, textarea')
+      if (!isOneLine || !isPlainEnter(event)) return
       event.preventDefault()
       submit()
     }
@@ -123,19 +140,23 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
   /** Updates the messages and buttons, and reports whether the input is valid. */
   function validate() {
     const {value} = control, isSecret = secret.checked, isBlank = !base && !value
-    const error = isSecret || isUnchanged() ? '' : typeError({value, type: type.value}) || rangeError(value, rules)
-    const invisible = value.includes('\n') || value.length > 1000 ? [] : markInvisible(value).filter(part => part.dataset)
+    const others = listDrafts(ns).filter(other => other.key !== key).length
+    const isSkipped = isUnchanged() || isBlank && others > 0
+    const error = isSkipped ? ''
+      : typeError({value, type: type.value, isSecret}) || !isSecret && rangeError(value, rules)
+    const invisible = value.includes('\n') || value.length > 1000 ? []
+      : markInvisible(value).filter(part => part.dataset)
     const hint = isSecret ? value && describeSecret(value) : value.length > 1000 ? byteSize(value)
       : invisible.length > 0 && `Contains invisible characters: ${invisible.map(part => part.dataset.label).join(', ')}`
     fill(note, !isBlank && error || hint)
     note.classList.toggle('error', !!error)
     control.input.toggleAttribute('data-secret', isSecret)
-    type.parentElement.hidden = isSecret
+    tools.hidden = !isSecret
     format.hidden = isSecret || isFitted || type.value !== 'json'
     format.disabled = !!error // formatting would corrupt invalid JSON
     asText.hidden = !isFitted
 
-    const others = listDrafts(ns).filter(other => other.key !== key).length, pending = others + (isUnchanged() || isBlank && others ? 0 : 1)
+    const pending = others + (isSkipped ? 0 : 1)
     reviewButton.disabled = !!error || !pending
     reviewButton.textContent = pending > 1 ? `Review ${pending} changes` : 'Review'
     keep.hidden = discard.hidden = !getDraft(ns, key)
@@ -145,7 +166,8 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
   const toDraft = () => ({value: control.value, type: type.value, base, isSecret: secret.checked})
 
   function update() {
-    if (!isSecretChosen) secret.checked = key !== recipientsKey && !isFitted && looksLikePassword(key, control.value)
+    const isNewText = key !== recipientsKey && !isFitted && control.value !== base?.value
+    if (!isSecretChosen) secret.checked = isNewText && looksLikePassword(key, control.value)
     const isEmpty = isUnchanged() || !base && !control.value
     self.draft = isEmpty ? undefined : toDraft()
     setDraft(ns, key, self.draft)
@@ -169,7 +191,7 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
     base,
     get isSecret() { return secret.checked },
     element: h('div.editor',
-      h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format),
+      h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format, tools),
       controlBox, note, describeRules(rules),
       h('div.row', h('label.inline', 'Type', type),
         h('label.inline', {title: 'Encrypt the value. Reading it will require a private key'}, secret, 'Secret')),

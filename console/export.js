@@ -1,23 +1,28 @@
 // The file formats, and exporting a namespace.
 
 import {configPath, get} from './api.js'
-import {button, menu} from './components.js'
+import {button, menu, toast} from './components.js'
+import {count, mono} from './format.js'
 import {h} from './dom.js'
 
-// The flat formats need no format parameter: the server recognizes them by their first character.
 export const formats = {
-  env: {label: '.env', extension: /(^|\.)env($|\.)/i, isFlat: true},
+  env: {label: '.env', extension: /(^|\.)env($|\.)/i},
   json: {label: 'JSON', extension: /\.jsonc?$/i},
   yaml: {label: 'YAML', extension: /\.ya?ml$/i},
   toml: {label: 'TOML', extension: /\.toml$/i},
   properties: {label: 'Properties', extension: /\.properties$/i},
-  flat: {label: 'Flat JSON', isFlat: true},
+  flat: {label: 'Flat JSON'},
 }
 
 async function download(ref, format) {
   const query = format === 'flat' ? {map: true} : {format}
   const {body} = await get(configPath(ref), query, {asText: true})
-  const url = URL.createObjectURL(new Blob([body]))
+  const secrets = body.match(/-----BEGIN AGE ENCRYPTED FILE-----/g)?.length ?? 0, command = `confman export ${ref}`
+  const warning = `This file holds ${count(secrets, 'secret')} as ciphertext. For the plaintext, a recipient can run `
+  const heading = secrets && format === 'env' ? `# ${warning}${command}\n` : ''
+  if (secrets) toast(warning, mono(command))
+
+  const url = URL.createObjectURL(new Blob([heading, body]))
   h('a', {href: url, download: `${ref}.${format === 'flat' ? 'json' : format}`}).click()
   setTimeout(() => URL.revokeObjectURL(url), 60e3) // Safari reads the URL some time after the click
 }

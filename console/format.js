@@ -6,6 +6,7 @@ export const mono = text => h('span.mono', text)
 export const isBooleanText = value => value === 'true' || value === 'false'
 export const typeName = type => ({string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
 export const shortDate = date => date.toLocaleDateString('en', {day: 'numeric', month: 'short'})
+export const longDate = timestamp => new Date(timestamp).toLocaleDateString('en', {dateStyle: 'medium'})
 export const clockTime = date => date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})
 
 export function duration(ms) {
@@ -48,7 +49,8 @@ setInterval(() => {
 }, 10e3)
 
 // Matches invisible characters, except inside emoji sequences and CRLF line endings.
-const invisible = String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f])(?!\r\n)[[\p{Cc}\p{Cf}\p{Z}]--[ \t\n]]`
+const invisible =
+  String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f])(?!\r\n)[[\p{Cc}\p{Cf}\p{Z}]--[ \t\n]]`
 
 /**
  * Labels invisible characters and leading or trailing whitespace. For a fragment, hasStart and
@@ -82,3 +84,6 @@ export const linkify = text => text.split(/(https?:\/\/[^\s<>"]*[^\s<>".,;:!?)\]
   .map((part, i) => i % 2 ? h('a', {href: part, target: '_blank', rel: 'noreferrer'}, part) : part)
 
 export const shellQuote = text => `'${text.replaceAll("'", `'\\''`)}'`
+
+/** Quotes a text only if a shell needs that. */
+export const shellWord = text => /^[\w./:@-]+$/.test(text) ? text : shellQuote(text)

@@ -36,7 +36,8 @@ export const showHelp = () => openDialog({
     h('h3', 'Keyboard shortcuts'),
     h('dl.shortcuts', shortcuts.map(([action, ...keys]) => [h('dt', action), h('dd', keys.map(key => h('kbd', key)))])),
     h('h3', 'Preferences'),
-    h('div.columns', preference('keys', hasSingleKeyShortcuts(), 'Enable single-key shortcuts'), preference('requests', !$('request').hidden, 'Show API requests')),
+    h('div.columns', preference('keys', hasSingleKeyShortcuts(), 'Enable single-key shortcuts'),
+      preference('requests', !$('request').hidden, 'Show API requests')),
   ],
   actions: [button('Sign out', signOut), submitButton('Close')],
 })

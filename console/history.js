@@ -4,9 +4,9 @@ import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
 import {eventDiff} from './changes.js'
 import {undo, revertNotice} from './actions.js'
-import {loadLive, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
-import {get, getAll, ifMissing} from './api.js'
-import {button, badge, emptyState, pageHeader, revisionLink} from './components.js'
+import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
+import {quiet, configPath, get, getAll, ifMissing} from './api.js'
+import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
 import {state, on, canRead, canWrite, href, refOf} from './state.js'
 import {isProduction} from './services.js'
 import {ago, count, keyName, linkify, number} from './format.js'
@@ -19,8 +19,8 @@ const maxExpanded = 1000
 const preferences = new Map() // by reference, so that going back shows the same list
 
 /** Loads the newest revisions. A large one includes only a few of its events. */
-async function loadChanges({ns, when}, {limit, isLastHour}, signal) {
-  const events = [], query = {limit: 400, each: maxInline, until: when, since: isLastHour && '-1h'}
+async function loadChanges({ns, when}, {limit, isLastHour, actor}, signal) {
+  const events = [], query = {limit: 400, each: maxInline, until: when, since: isLastHour && '-1h', by: actor}
   let cursor = '', changes
   do {
     const response = await get('/audit' + (ns && '/' + ns), {...query, cursor}, {signal}).catch(ifMissing(null))
@@ -28,29 +28,59 @@ async function loadChanges({ns, when}, {limit, isLastHour}, signal) {
     cursor = response?.body.pagination.nextCursor
     changes = groupByRevision(events)
   } while (cursor && changes.length <= limit)
+  addOldTypes(events)
   return {changes: changes.slice(0, limit), hasOlder: changes.length > limit}
 }
 
+const isComplete = change => change.events.length === eventCount(change)
+
+/** Reports whether a later event restored the value and the type that an event replaced. */
+const reverses = (later, event) => !later.redacted && !event.redacted &&
+  later.newValue === event.oldValue && later.oldValue === event.newValue &&
+  (event.oldType ? later.type === event.oldType : event.oldValue !== event.newValue)
+
 /**
- * Sets undoneIn on each change that a later revision reversed, and isSuperseded if all its settings
- * have been modified since. changes is sorted newest first.
+ * Sets undoneIn on each change whose settings have all been set back, and isSuperseded if they have
+ * all been modified since. changes is sorted newest first. verdicts caches isWhollyUndone.
  */
-function markUndone(changes) {
-  const newest = new Map(), nameOf = ({namespace, key}) => `${namespace}/${key}`
+async function markUndone(changes, verdicts) {
+  const following = new Map(), latest = new Map(), nameOf = ({namespace, key}) => `${namespace}/${key}`
+  const isRedone = event => ['newValue', 'type'].every(field => latest.get(nameOf(event))[field] === event[field])
   for (const change of changes) {
-    const {events} = change, next = events.map(event => newest.get(nameOf(event)))
-    const inverses = next.filter((later, i) => later && !later.redacted && later.newValue === events[i].oldValue && later.oldValue === events[i].newValue)
-    change.undoneIn = inverses.find(({revision}) => next.every(later => later?.revision <= revision))?.revision
-    change.isSuperseded = next.every(Boolean)
-    for (const event of events) if (isConfigEvent(event)) newest.set(nameOf(event), event)
+    const {events} = change, next = events.map(event => following.get(nameOf(event)))
+    if (next.every((later, i) => later && reverses(later, events[i]) && !isRedone(events[i]))) {
+      change.undoneIn = Math.max(...next.map(({revision}) => revision))
+    }
+    change.isSuperseded = isComplete(change) && next.every(Boolean)
+    for (const event of events.filter(isConfigEvent)) {
+      following.set(nameOf(event), event)
+      if (!latest.has(nameOf(event))) latest.set(nameOf(event), event)
+    }
   }
+
+  // Only a few events of a large change are loaded, and they say nothing about the rest.
+  await Promise.all(changes.filter(change => change.undoneIn && !isComplete(change)).map(async change => {
+    const id = `${change.revision} ${change.undoneIn}`
+    verdicts[id] ??= await isWhollyUndone(change).catch(() => undefined)
+    if (!verdicts[id]) delete change.undoneIn
+  }))
 }
+
+/** Reports whether every key of a change is, at undoneIn, as it was before the change. */
+async function isWhollyUndone({namespace, revision, undoneIn}) {
+  const differences = await getAll(configPath(`${namespace}@${undoneIn}`),
+    {diff: `${namespace}@${revision - 1}`}, quiet)
+  const differing = new Set(differences.map(({key}) => key))
+  return !differing.size || !(await loadEvents(namespace, revision)).some(({key}) => differing.has(key))
+}
+
+const loadEvents = (ns, revision) => getAll('/audit/' + ns, {since: revision - 1, until: revision})
 
 /** @type {import('./router.js').View} */
 export async function historyView(route, signal) {
   const {ns} = route, ref = refOf(route)
   if (ns && !canRead(ns)) return noAccess(ns)
-  if (!preferences.has(ref)) preferences.set(ref, {limit: pageSize, isLastHour: false})
+  if (!preferences.has(ref)) preferences.set(ref, {limit: pageSize, isLastHour: false, actor: ''})
   const options = preferences.get(ref), list = h('div'), empty = h('div')
   let changes = [], redactions = 0 // a redaction invalidates the values of expanded changes
 
@@ -61,25 +91,40 @@ export async function historyView(route, signal) {
     return reload()
   }, {'aria-pressed': String(options.isLastHour)})
 
+  const actor = filterField('Filter by actor', () => {
+    options.actor = actor.value.trim()
+    return reload()
+  })
+  actor.value = options.actor
+  const verdicts = {} // of isWhollyUndone
+
   const revertOf = change => !change.isSuperseded && state.reverts.find(({revision}) => revision === change.revision)
-  const signatureOf = change => JSON.stringify([change.revision, change.undoneIn, !!revertOf(change), redactions, change.events.map(event => event.redacted)])
+  const signatureOf = change => JSON.stringify([
+    change.revision, change.undoneIn, !!revertOf(change), redactions,
+    change.events.map(event => [event.redacted, event.oldType]),
+  ])
   const draw = () => renderList(list, changes, signatureOf, change => changeItem(change, revertOf(change), !ns))
 
   on('changes', events => { redactions += events.filter(isRedaction).length }, signal)
   on('reverts', draw, signal)
   const travel = ns && !route.when && timeline(ns, null, signal)
   const [reload] = await Promise.all([loadLive(signal, event => !ns || event.namespace === ns, async () => {
-    const result = await loadChanges(route, options, signal)
+    const wanted = {...options}, result = await loadChanges(route, wanted, signal)
+    if (!wanted.actor) await markUndone(result.changes, verdicts) // which needs everyone's changes
     changes = result.changes
-    markUndone(changes)
     older.hidden = !result.hasOlder
-    fill(empty, !changes.length && emptyState('clock', options.isLastHour ? 'No changes in the last hour' : 'No changes in the audit log'))
+    fill(empty, !changes.length && emptyState('clock',
+      `No changes ${wanted.actor && `by ${wanted.actor} `}in the ${wanted.isLastHour ? 'last hour' : 'audit log'}`))
     draw()
   }), travel?.ready])
 
-  const header = ns ? h('div', namespaceHeader(route)) : pageHeader({title: 'History', description: 'Every change, newest first.', actions: lastHour})
-  const toolbar = ns && h('div.toolbar', h('h2.grow', 'Changes'), lastHour)
-  return {title: ['History', ref].filter(Boolean).join(' of '), content: [header, travel?.element, toolbar, h('div.card', list, empty, older)]}
+  const header = ns ? h('div', namespaceHeader(route))
+    : pageHeader({title: 'History', description: 'Every change, newest first.'})
+  const toolbar = h('div.toolbar', ns && h('h2.grow.wide-only', 'Changes'), actor, lastHour)
+  return {
+    title: ['History', ref].filter(Boolean).join(' of '),
+    content: [header, travel?.element, toolbar, h('div.card', list, empty, older)],
+  }
 }
 
 const eventRow = event => isConfigEvent(event)
@@ -96,22 +141,29 @@ function changeItem(change, revert, showsNamespace) {
 
   const expand = size > maxInline && button(count(size, 'setting'), async () => {
     const isOpening = expand.ariaExpanded === 'false'
-    const all = isOpening ? await getAll('/audit/' + namespace, {since: revision - 1, until: revision}) : []
+    const all = isOpening ? await loadEvents(namespace, revision) : []
     expand.ariaExpanded = String(isOpening)
     fill(details, groupByRevision(all)[0]?.events.slice(0, maxExpanded).map(eventRow),
-      all.length > maxExpanded && h('p.muted', `Showing the first ${number(maxExpanded)} of ${count(size, 'setting')}.`))
-  }, {kind: 'small quiet expander', icon: 'chevron', 'aria-expanded': 'false', 'aria-label': `${count(size, 'setting')} in ${label}`})
+      all.length > maxExpanded &&
+        h('p.muted', `Showing the first ${number(maxExpanded)} of ${count(size, 'setting')}.`))
+  }, {
+    kind: 'small quiet expander', icon: 'chevron', 'aria-expanded': 'false',
+    'aria-label': `${count(size, 'setting')} in ${label}`,
+  })
 
-  const canUndo = !undoneIn && !revert && canWrite(namespace) && events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
+  const canUndo = !undoneIn && !revert && canWrite(namespace) &&
+    events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
   link.toggleAttribute('data-row', !canUndo) // where the keyboard stops in this row
   return h('article.change', {id: 'change-' + revision},
     link,
     h('div.change-body',
       h('p.change-summary', h('b', actor),
-        showsNamespace && namespace && h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
+        showsNamespace && namespace &&
+          h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
         comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
       expand, details, revert && revertNotice(revert, change)),
     undoneIn ? badge(['Undone in ', revisionLink(namespace, undoneIn)])
-      : canUndo && button('Undo', () => undo(change), {kind: 'small', icon: 'undo', 'data-row': true, 'aria-label': 'Undo ' + label}))
+      : canUndo && button('Undo', () => undo(change),
+        {kind: 'small', icon: 'undo', 'data-row': true, 'aria-label': 'Undo ' + label}))
 }

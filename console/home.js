@@ -1,10 +1,10 @@
 // The list of services.
 
-import {followLink} from './tables.js'
+import {followLink, failureBadge} from './tables.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
 import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
-import {groupServices, isProduction, isSystem} from './services.js'
+import {groupServices, isProduction, isSystem, settingCount} from './services.js'
 import {count, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
@@ -12,19 +12,24 @@ const {newSetting} = lazy('./actions.js')
 
 /** @type {import('./router.js').View} */
 export async function homeView(route, signal) {
-  const filter = filterField('Filter services', draw), total = h('span.muted', {role: 'status'}), system = h('section.stack'), body = h('div.page')
-  const table = pagedTable({kind: 'services', label: 'Services', signatureOf: JSON.stringify, renderRow: serviceRow})
+  const filter = filterField('Filter services', draw), total = h('span.muted', {role: 'status'})
+  const system = h('section.stack'), body = h('div.page')
+  const table = pagedTable({kind: 'services', label: 'Services', signatureOf, renderRow: serviceRow})
   fill(table.head, h('th', 'Service'), h('th.environments', 'Environments'))
   const header = pageHeader({
     title: 'Settings',
-    actions: isAdmin() && [linkButton('Import', viewHref('import', '')), button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'})],
+    actions: isAdmin() && [
+      linkButton('Import', viewHref('import', '')),
+      button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'}),
+    ],
   })
   const list = h('div.page', h('div.toolbar', filter, total), table.element, system)
 
   function draw() {
     const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)
     const isMatch = ({path, description}) => matches(`${path} ${description}`)
-    const services = all.filter(({members}) => members.some(isMatch)), others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
+    const services = all.filter(({members}) => members.some(isMatch))
+    const others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
     table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
     patch(total, `${count(all.length, 'service')} in ${count(namespaces.length, 'namespace')}`)
     patch(system, others.length > 0 && [h('h2', 'Rules and recipients'),
@@ -32,15 +37,23 @@ export async function homeView(route, signal) {
     if (!namespaces.length) patch(body, welcome())
     else if (list.parentNode !== body) fill(body, list)
   }
-  on('namespaces', draw, signal)
+  on('namespaces failures', draw, signal)
   draw()
   return {title: '', content: [header, body]}
 }
 
-function chip({path, environment, keys}) {
-  const size = count(keys, 'setting')
-  return h('a.chip', {href: href(path), class: isProduction(path) && 'production', 'aria-label': `${path} ${size}`},
+const signatureOf = service =>
+  JSON.stringify([service, service.members.map(({path}) => state.failures.get(path)?.length)])
+
+function chip(namespace) {
+  const {path, environment} = namespace, keys = settingCount(namespace), size = count(keys, 'setting')
+  const link = h('a.chip', {href: href(path), class: isProduction(path) && 'production'},
     environment ? [environment, ' ', h('span.tally', number(keys))] : size)
+  link.ariaLabel = `${path} ${size}`
+  const failed = failureBadge(path)
+  if (!failed) return link
+  return h('span.failing', link,
+    h('a', {href: viewHref('applications', path), 'aria-label': `${failed.textContent} in ${path}`}, failed))
 }
 
 const row = (name, link, description, members) => h('tr', {onclick: followLink},
@@ -53,19 +66,24 @@ function serviceRow({name, members}) {
 }
 
 const systemRow = ns =>
-  row(ns.path, href(ns.path), ns.rulesFor ? 'Validation rules for ' + ns.rulesFor.join(', ') : 'Names of the public keys that can decrypt secrets', [ns])
+  row(ns.path, href(ns.path), ns.rulesFor ? 'Validation rules for ' + ns.rulesFor.join(', ')
+    : 'Names of the public keys that can decrypt secrets', [ns])
 
 function welcome() {
-  if (!isAdmin()) return h('div.card', emptyState('grid', 'No settings yet', h('p', 'You cannot read any existing namespace. Ask an admin for access.')))
+  if (!isAdmin()) {
+    return h('div.card',
+      emptyState('grid', 'No settings yet', h('p', 'You cannot read any existing namespace. Ask an admin for access.')))
+  }
   const ns = canWrite('shop-dev') ? 'shop-dev' : state.me.namespaces[0].replace('*', 'dev')
   const step = (title, ...content) => h('li', h('h3', title), content)
   return h('div.card.welcome',
     emptyState('grid', 'No settings yet',
-      h('p', 'Settings are grouped into namespaces, one for each application and environment. Name them like ', mono('shop-dev'), ' and ',
-        mono('shop-production'), ', and they appear side by side as one service.'),
+      h('p', 'Settings are grouped into namespaces, one for each application and environment. Name them like ',
+        mono('shop-dev'), ' and ', mono('shop-production'), ', and they appear side by side as one service.'),
       button('Add the first setting', () => newSetting(ns), {kind: 'primary'})),
     h('ol',
       step('Or add one from a shell', codeBlock(`confman set ${ns} GREETING=hello`)),
-      step('Or with the HTTP API', codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
+      step('Or with the HTTP API',
+        codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
       step('Then start your application with its settings', codeBlock(`confman run ${ns} -- ./server`, 'run command'))))
 }

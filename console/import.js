@@ -3,16 +3,18 @@
 import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
-import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
+import {secretSummary, secretVariables, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {quiet, configPath, send, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
-import {getDraft, setDraft, href, go} from './state.js'
-import {isSealed, recipientsKey, variableName} from './services.js'
+import {state, drafts, setDraft, href, go} from './state.js'
+import {isSealed, readLabel, typeOf, siblingsOf, recipientsKey, variableName} from './services.js'
 import {count} from './format.js'
 import {h, fill, sleep} from './dom.js'
 
-/** Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. Properties may be Latin-1. */
+/**
+ * Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. Properties may be Latin-1.
+ */
 async function readFile(file) {
   const bytes = await file.arrayBuffer(), mark = new Uint8Array(bytes).slice(0, 2).join()
   try {
@@ -36,81 +38,93 @@ function detectFormat(text, fileName = '') {
   }
 }
 
-/**
- * Parses a flat file into a map of name to {value, isExact}. The server does the real parsing; this
- * only drives the choice and the description of secrets.
- */
-function parseFlat(text) {
-  const exact = ([name, value]) => [name, {value: String(value), isExact: true}]
-  try {
-    if (/^\s*\{/.test(text)) return new Map(Object.entries(JSON.parse(text)).filter(([, value]) => value !== null).map(exact))
-    if (/^\s*\[/.test(text)) return new Map(JSON.parse(text).map(({key, value}) => exact([key.replace(/^.*?\//, ''), atob(value)])))
-  } catch {
-    return new Map() // the server reports the error
-  }
-  const line = /^[ \t\ufeff]*(?:export[ \t]+)?(?![#;])([^\s='"]+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*'|)([^\n]*)/gm
-  return new Map([...text.matchAll(line)].map(([, name, quoted, rest]) => {
-    const isExact = quoted ? !rest.trim() && !/^".*\\/s.test(quoted) : !/["'\\#]/.test(rest)
-    return [name, {value: quoted.slice(1, -1) + rest.trim(), isExact}]
-  }))
-}
-
 /** Reports whether a dry run left out secrets that the file names. They are not among its items. */
 const keepsSecrets = result => !!findNote(result, 'secrets-kept')
 
-/** Creates a checkbox for each imported setting. choices holds the user's decisions by name. */
-function secretPicker(choices, onChange) {
-  const element = h('fieldset.secret-picker', {hidden: true}), locked = new Set()
-  let settings = new Map(), byVariable = new Map()
-  const nameOf = key => settings.has(key) ? key : byVariable.get(variableName(key))
-  const isSecret = name => settings.has(name) && name !== recipientsKey &&
-    (locked.has(name) || (choices.get(name) ?? looksLikePassword(name, settings.get(name).value)))
+/**
+ * @typedef {object} Candidate  A setting that an import changes, and that can be encrypted.
+ * @property {string} [value]       unknown if only a dry run with encryption lists the setting
+ * @property {boolean} isSuggested  whether it is selected unless the user decides otherwise
+ * @property {boolean} [isLocked]   whether it must be selected, or the import would expose a secret
+ */
 
-  function draw() {
-    const names = [...settings.keys()].filter(name => name !== recipientsKey).slice(0, 1000)
-    element.hidden = !names.length
-    fill(element, h('legend', 'Select the secrets to encrypt. Reading them will require a private key.'), names.map(name => {
-      const onchange = ({target}) => { choices.set(name, target.checked); onChange() }
-      const props = {type: 'checkbox', 'aria-label': 'Secret: ' + name, checked: isSecret(name), disabled: locked.has(name), onchange}
-      return h('label.inline.mono', h('input', props), name)
-    }))
+/**
+ * Finds the candidates of an import by key. plain is the result of a dry run without encryption,
+ * and runSealed does one that encrypts everything. elsewhere holds the variable names of known
+ * secrets.
+ * @returns {Promise<Map<string, Candidate>>}
+ */
+async function findCandidates(ns, format, plain, runSealed, elsewhere) {
+  const candidates = new Map()
+  for (const {key, from, to} of plain.items) {
+    if (!to || isSealed(to.value) || key === recipientsKey) continue
+    if (to.value === '(sealed)') { // only flat JSON gets here, because it is stored as it is
+      throw problem({detail: `${key} is (sealed), the placeholder for a hidden secret. Remove it, or enter its value`})
+    }
+    const isSuggested = looksLikePassword(key, to.value) || !from && elsewhere.has(variableName(key))
+    candidates.set(key, {value: to.value, isSuggested, isLocked: isSealed(from?.value)})
   }
+
+  // Existing secrets are kept unless they are selected. Selecting everything reveals those with a
+  // new value.
+  const sealed = keepsSecrets(plain) ? await runSealed().catch(() => null) : null
+  for (const {key, from, to} of sealed?.items ?? []) {
+    if (!to || !isSealed(from?.value) || candidates.has(key)) continue
+    // Ciphertext that was exported from another namespace keeps its label, and is not suggested.
+    candidates.set(key, {isSuggested: format === 'env' && readLabel(to.value)?.ns === ns})
+  }
+  return candidates
+}
+
+/** Creates a checkbox for each candidate. choices holds the user's decisions by key. */
+function secretPicker(choices, onChange) {
+  const element = h('fieldset.secret-picker', {hidden: true})
+  /** @type {Map<string, Candidate>} */
+  let candidates = new Map()
+  const isSecret = key =>
+    candidates.has(key) && (candidates.get(key).isLocked || (choices.get(key) ?? candidates.get(key).isSuggested))
+  const checkbox = key => h('label.inline.mono', h('input', {
+    type: 'checkbox', 'aria-label': 'Secret: ' + key, checked: isSecret(key), disabled: candidates.get(key).isLocked,
+    onchange({target}) {
+      choices.set(key, target.checked)
+      onChange()
+    },
+  }), key)
   return {
     element,
-    get names() { return [...settings.keys()].filter(isSecret) },
+    get keys() { return [...candidates.keys()].filter(isSecret) },
     show(next) {
-      settings = next
-      byVariable = new Map([...settings.keys()].map(name => [variableName(name), name]))
-      draw()
-    },
-    /** Selects the settings that would replace a secret, and reports whether there were any. */
-    lockExisting(rows) {
-      const names = rows.filter(({from}) => isSealed(from?.value)).map(({key}) => nameOf(key))
-        .filter(name => name && name !== recipientsKey && !isSecret(name))
-      for (const name of names) locked.add(name)
-      if (names.length) draw()
-      return names.length > 0
+      candidates = next
+      element.hidden = !candidates.size
+      fill(element, h('legend', 'Select the secrets to encrypt. Reading them will require a private key.'),
+        [...candidates.keys()].sort().slice(0, 1000).map(checkbox))
     },
     mapRow(row) {
-      const name = nameOf(row.key), setting = settings.get(name)
-      return isSecret(name) ? {...row, to: secretSummary(setting.isExact ? setting.value : undefined)} : row
+      if (!isSecret(row.key) || !isSealed(row.to?.value)) return row
+      return {...row, to: secretSummary(candidates.get(row.key).value, typeOf(row.to))}
     },
   }
 }
 
-/** The import page, which previews the result as the user types. @type {import('./router.js').View} */
+/**
+ * The import page, which previews the result as the user types.
+ * @type {import('./router.js').View}
+ */
 export async function importView({ns}, signal) {
-  const draft = getDraft(ns, '') ?? {}, choices = new Map(Object.entries(draft.secrets ?? {})), input = {}
+  const draft = drafts.get(ns + '/') ?? {}, choices = new Map(Object.entries(draft.secrets ?? {})), input = {}
   let isFormatChosen = !!draft.format, turn = 0
   const target = namespaceInput(draft.target ?? ns), status = h('div.stack', {id: 'import-status', role: 'status'})
   const format = h('select', {onchange() { isFormatChosen = true; preview() }},
     Object.entries(formats).map(([value, {label}]) => h('option', {value}, label)))
-  const text = h('textarea.file', {value: draft.value ?? '', placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false', autocapitalize: 'off', oninput: preview})
+  const text = h('textarea.file', {
+    value: draft.value ?? '', placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false',
+    autocapitalize: 'off', oninput: preview,
+  })
   const file = h('input', {type: 'file', onchange: () => file.files[0] && open(file.files[0])})
   const secrets = secretPicker(choices, preview)
   const documentNumber = h('input', {type: 'number', min: 1, placeholder: 'if the file has several', oninput: preview})
   const documentField = field('Document', documentNumber)
-  const isFlat = () => formats[format.value].isFlat
+  const knownSecrets = new Map() // by target: the secrets of its service
   format.value = draft.format ?? 'env'
   target.addEventListener('input', preview)
   text.ondrop = event => {
@@ -119,18 +133,27 @@ export async function importView({ns}, signal) {
     open(event.dataTransfer.files[0])
   }
 
-  function request(names = secrets.names) {
-    const syntax = {format: !isFlat() && format.value, document: !documentField.hidden && documentNumber.value}
-    return {method: 'PATCH', query: {raw: true, ...syntax, seal: names.length > 0, key: names}, body: text.value}
+  /** Returns the request that encrypts keys, or with 'all' every value. */
+  function request(keys) {
+    const syntax = {
+      format: format.value !== 'flat' && format.value, document: !documentField.hidden && documentNumber.value,
+    }
+    return {
+      method: 'PATCH', query: {raw: true, ...syntax, seal: keys.length > 0, key: keys === 'all' ? [] : keys},
+      body: text.value,
+    }
   }
 
   // Until a dry run has shown that the text holds no secret, it stays out of browser storage.
-  const saveDraft = isSecret => setDraft(ns, '', text.value &&
-    {value: text.value, target: target.value, format: isFormatChosen ? format.value : undefined, secrets: Object.fromEntries(choices), isSecret})
+  const saveDraft = isSecret => setDraft(ns, '', text.value && {
+    value: text.value, target: target.value, format: isFormatChosen ? format.value : undefined,
+    secrets: Object.fromEntries(choices), isSecret,
+  })
 
   function showError(error) {
     if (error.status === undefined) throw error
-    fill(status, lacksRecipients(error) ? noRecipientsHelp(target.value.trim()) : callout('danger', error.detail.split('\n').map(line => h('p', line))))
+    fill(status, lacksRecipients(error) ? noRecipientsHelp(target.value.trim())
+      : callout('danger', error.detail.split('\n').map(line => h('p', line))))
   }
 
   async function open(file) {
@@ -144,41 +167,45 @@ export async function importView({ns}, signal) {
     preview()
   }
 
-  /** Does a dry run, after finding out which settings are secrets. */
+  /**
+   * Does a dry run, after finding out which settings are secrets. It returns the result and the
+   * request, or null if the input has changed in the meantime.
+   */
   async function dryRun() {
+    const to = target.value.trim(), mine = turn
     const run = async ({query, ...rest}) =>
-      (await send({...rest, path: configPath(target.value.trim()), query: {...query, 'dry-run': true}}, quiet)).body
-    if (isFlat()) {
-      const [name] = [...parseFlat(text.value)].find(([, {value}]) => /^\(sealed\)\s*(#|$)/.test(value)) ?? []
-      if (name) throw problem({detail: `${name} is (sealed), the placeholder for a hidden secret. Remove it, or enter its value`})
-    } else { // only the server can parse it
-      const sent = text.value, plain = request([]), result = await run(plain)
-      const settings = result.items.filter(({to}) => to && !isSealed(to.value)).map(({key, to}) => [key, {value: to.value, isExact: true}])
-      // Existing secrets are kept unless they are selected. Selecting everything reveals their names.
-      const all = keepsSecrets(result) ? await run({...plain, query: {...plain.query, seal: true}}).catch(() => result) : result
-      const kept = all.items.filter(({from, to}) => to && isSealed(from?.value)).map(({key}) => [key, {value: '', isExact: false}])
-      if (sent === text.value) secrets.show(new Map([...settings, ...kept]))
-      if (!secrets.names.length) return result
-    }
-    const result = await run(request())
-    return secrets.lockExisting(result.items) ? run(request()) : result
+      (await send({...rest, path: configPath(to), query: {...query, 'dry-run': true}}, quiet)).body
+    if (!knownSecrets.has(to)) knownSecrets.set(to, await secretVariables([to, ...siblingsOf(state.namespaces, to)]))
+    const plain = await run(request([]))
+    const candidates = await findCandidates(to, format.value, plain, () => run(request('all')), knownSecrets.get(to))
+    if (mine !== turn) return null
+    secrets.show(candidates)
+    const sent = request(secrets.keys)
+    return {sent, result: secrets.keys.length ? await run(sent) : plain}
   }
 
   async function preview() {
     const mine = ++turn, isCurrent = () => mine === turn && !signal.aborted
     if (!isFormatChosen) format.value = detectFormat(text.value)
     documentField.hidden = !['yaml', 'properties'].includes(format.value)
-    if (isFlat() || !text.value) secrets.show(parseFlat(text.value))
+    if (!text.value) secrets.show(new Map())
     saveDraft(true)
     if (!text.value.trim() || !target.checkValidity()) return fill(status)
     await sleep(300) // debounce
     try {
       if (!isCurrent()) return
-      const result = await dryRun(), {items, notes = []} = result
+      const {result} = await dryRun() ?? {}
       if (!isCurrent()) return
-      saveDraft(secrets.names.length > 0 || keepsSecrets(result) || items.some(({from}) => isSealed(from?.value)))
+      const {items, notes = []} = result
+      // An older leader does not report the secrets that it keeps, so any known secret counts.
+      const hasSecrets = knownSecrets.get(target.value.trim()).size > 0
+      saveDraft(hasSecrets || secrets.keys.length > 0 || keepsSecrets(result) ||
+        items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
-      const summary = `${count(created, 'new setting')}, ${items.length - created - deleted} changed${deleted ? `, ${deleted} deleted` : ''}`
+      const summary = [
+        `${count(created, 'new setting')}, ${items.length - created - deleted} changed`,
+        deleted > 0 && `, ${deleted} deleted`,
+      ]
       fill(status, h('p', items.length ? summary : 'No changes'), notes.map(note => h('p.hint', note)))
     } catch (error) {
       if (isCurrent()) showError(error)
@@ -190,9 +217,10 @@ export async function importView({ns}, signal) {
     turn++
     const to = target.value.trim()
     try {
-      await dryRun()
+      const {sent} = await dryRun() ?? {}
+      if (!sent) return
       await reviewBatch(to, {
-        title: ['Import into ', h('span.mono', to)], input, request: request(), mapRow: secrets.mapRow,
+        title: ['Import into ', h('span.mono', to)], input, request: sent, mapRow: secrets.mapRow,
         onCommit: () => setDraft(ns, '', null),
         onSaved: () => go(href(to)),
       })
@@ -206,11 +234,13 @@ export async function importView({ns}, signal) {
   const cancel = () => { setDraft(ns, '', null); go(href(ns)) }
   const content = [
     pageHeader({
-      crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Import settings', badges: productionBadge(ns),
+      crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Import settings',
+      badges: productionBadge(ns),
       description: 'Paste or upload a file. You review the changes before they are saved as one revision.',
     }),
     h('form.card.form', {onsubmit},
-      h('div.columns', field('Namespace', target, validateNamespace), field('File', file), field('Format', format), documentField),
+      h('div.columns', field('Namespace', target, validateNamespace), field('File', file), field('Format', format),
+        documentField),
       field('Settings to import', text), secrets.element, status,
       h('div.row', button('Review', null, {kind: 'primary', type: 'submit', id: 'review'}), button('Discard', cancel))),
   ]

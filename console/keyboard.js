@@ -4,11 +4,12 @@ import {compareHref} from './tables.js'
 import {copyLastRequest} from './api.js'
 import {state, hasSingleKeyShortcuts, href, go} from './state.js'
 import {splitName} from './services.js'
-import {$, lazy} from './dom.js'
+import {$, query, lazy} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
 
-const usable = selector => [...document.querySelectorAll(selector)].filter(element => element.checkVisibility() && !element.closest('[inert]'))
+const usable = selector =>
+  [...document.querySelectorAll(selector)].filter(element => element.checkVisibility() && !element.closest('[inert]'))
 const click = selector => usable(selector)[0]?.click()
 
 const rowSelector = '#main tbody tr, #main .change'
@@ -16,15 +17,16 @@ const focusableRows = () => usable(rowSelector).filter(row => row.querySelector(
 
 // The position of the last focused row. A dialog or a save can take the focus out of the table.
 let last = {page: null, index: 0}
-addEventListener('focusin', ({target}) => {
-  const row = target.closest(rowSelector)
+addEventListener('focusin', () => {
+  const row = document.activeElement.closest(rowSelector)
   if (row) last = {page: $('main').firstChild, index: focusableRows().indexOf(row)}
 })
 
 /** Moves the focus to the next (1) or previous (-1) row, staying in the same column of a matrix. */
 function moveRow(step) {
   const rows = focusableRows(), start = last.page === $('main').firstChild ? Math.min(last.index, rows.length - 1) : 0
-  const from = document.activeElement.closest('#main') ? document.activeElement : document.querySelector('#main td [aria-current]')
+  const from = document.activeElement.closest('#main') ? document.activeElement
+    : document.querySelector('#main td [aria-current]')
   const index = rows.findIndex(row => row.contains(from))
   const column = index < 0 ? 0 : Math.max(0, [...rows[index].querySelectorAll('[data-row]')].indexOf(from))
   rows[index < 0 ? Math.max(0, start) : index + step]?.querySelectorAll('[data-row]')[column]?.focus()
@@ -36,11 +38,14 @@ function moveColumn(target, step) {
 }
 
 function edit() {
-  if (document.activeElement.matches('a[data-row]')) document.activeElement.click()
+  const link = query('a[data-row]:focus')
+  if (link) link.click()
   else usable('#panel [data-autofocus]')[0]?.focus()
 }
 
-/** Opens a review. On the page of a namespace or a service, it ignores unsaved changes elsewhere. */
+/**
+ * Opens a review. On the page of a namespace or a service, it ignores unsaved changes elsewhere.
+ */
 function review() {
   const {view, ns, args} = state.route
   const isOnScreen = other => ns ? other === ns : view !== 'service' || splitName(other)?.service === args[0]
@@ -50,7 +55,7 @@ function review() {
   target?.click()
 }
 
-const openTimeline = () => usable('#as-of').length || $('time-travel')?.onclick()
+const openTimeline = () => usable('#as-of').length || $('time-travel')?.onclick(null)
 
 async function enterTime() {
   await openTimeline()
@@ -60,10 +65,10 @@ async function enterTime() {
 
 /** Backs out one level: from a menu, a search, a setting, a past revision or a page. */
 function escape(target) {
-  const {view, ns, when, key} = state.route, menu = document.querySelector('.menu[open]')
+  const {view, ns, when, key} = state.route, menu = query('.menu[open]')
   if (menu) {
-    menu.open = false
-    return menu.firstChild.focus()
+    menu.removeAttribute('open')
+    return query('summary', menu).focus()
   }
   if (target.type === 'search') {
     if (!target.value) return target.blur()
@@ -80,7 +85,7 @@ const singleKeys = {
   j: () => moveRow(1),
   k: () => moveRow(-1),
   e: edit,
-  x: () => document.activeElement.closest('tr')?.querySelector('[type=checkbox]')?.click(),
+  x: () => query('tr:focus-within [type=checkbox]')?.click(),
   a: () => usable('#selection :is(select, button)')[0]?.focus(),
   n: () => click('#new'),
   c: () => state.route.ns && go(compareHref(state.route)),
@@ -100,7 +105,8 @@ function handlerOf({key, target, ctrlKey, metaKey, altKey}) {
   if (key === 'Escape') return () => escape(target)
   if (ctrlKey || metaKey || altKey) return null
 
-  const isSearch = target.matches('#find, .filter'), isTyping = target.matches('input:not([type=checkbox]), textarea, select')
+  const isSearch = target.matches('#find, .filter')
+  const isTyping = target.matches('input:not([type=checkbox]), textarea, select')
   const step = {ArrowDown: 1, ArrowUp: -1}[key], sideways = {ArrowRight: 1, ArrowLeft: -1}[key]
   if (step && (isSearch || !isTyping && target.closest('#main tbody, .change'))) return () => moveRow(step)
   if (sideways && target.matches('[data-cell]')) return () => moveColumn(target, sideways)

@@ -1,12 +1,14 @@
 // The table of one namespace, now or at a past revision.
 
-import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader, compareHref} from './tables.js'
+import {valuePreview, unsavedBadge, followLink, failureNotices, trackOpenSetting, noAccess, namespaceHeader,
+  compareHref} from './tables.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
-import {button, linkButton, toggle, checkbox, badge, emptyState, icon, filterField, matcher, pagedTable} from './components.js'
-import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, refOf} from './state.js'
-import {isSealed, namesNamespace, recipientsKey} from './services.js'
-import {ago, count, isBooleanText, keyName, mono, number} from './format.js'
+import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
+  pagedTable} from './components.js'
+import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, viewHref, refOf} from './state.js'
+import {isSealed, affectsRecipients, recipientsKey} from './services.js'
+import {ago, breakable, count, isBooleanText, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
 const {timeline} = lazy('./timeline.js')
@@ -16,21 +18,28 @@ const {loadRecipients} = lazy('./secrets.js')
 
 /**
  * Flattens sorted keys into the rows of a tree, leaving out the contents of collapsed folders. A
- * folder's path ends with a slash.
- * @returns {{path: string, depth: number, size?: number}[]} only folders have a size
+ * folder's path ends with a slash. A folder with one child is joined with it, so a label, which is
+ * the path below the parent row, can have several segments.
+ * @returns {{path: string, label: string, depth: number, size?: number, isCollapsed?: boolean}[]}
+ *   only folders have a size
  */
 function treeRows(keys, isCollapsed) {
-  const rows = [], open = [] // the folders that contain the current key
-  for (const key of keys) {
-    while (open.length && !key.startsWith(open.at(-1).path)) open.pop()
-    for (let end = open.at(-1)?.path.length ?? 0; !open.at(-1)?.isCollapsed && (end = key.indexOf('/', end) + 1);) {
-      const path = key.slice(0, end), folder = {path, depth: open.length, size: 0, isCollapsed: isCollapsed(path)}
-      rows.push(folder)
-      open.push(folder)
+  const rows = []
+  const addRows = (start, end, parent, depth) => {
+    for (let first = start, next; first < end; first = next) {
+      const key = keys[first], folderAfter = path => key.slice(0, key.indexOf('/', path.length) + 1)
+      let path = folderAfter(parent)
+      for (next = first + 1; path && next < end && keys[next].startsWith(path);) next++
+      if (next === first + 1) {
+        rows.push({path: key, label: key.slice(parent.length), depth})
+        continue
+      }
+      while (folderAfter(path) && keys[next - 1].startsWith(folderAfter(path))) path = folderAfter(path)
+      rows.push({path, label: path.slice(parent.length, -1), depth, size: next - first, isCollapsed: isCollapsed(path)})
+      if (!isCollapsed(path)) addRows(first, next, path, depth + 1)
     }
-    for (const folder of open) folder.size++
-    if (!open.at(-1)?.isCollapsed) rows.push({path: key, depth: open.length})
   }
+  addRows(0, keys.length, '', 0)
   return rows
 }
 
@@ -52,47 +61,59 @@ export async function namespaceView(route, signal) {
   const selected = new Set()
   let shownKeys = [], changedSince = new Set(), recipients = null
   const filter = filterField('Filter by key or value', () => draw())
-  const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span'), selection = h('div'), header = h('div'), banner = h('div')
+  const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span')
+  const selection = h('div'), header = h('div'), banner = h('div')
   const selectAll = checkbox('Select all', false, ({target}) => select(shownKeys, target.checked))
   const table = pagedTable({
     kind: 'settings', label: 'Settings',
-    signatureOf: ({path, depth, size, isCollapsed}) => {
-      if (size) return `${path} ${size} ${isCollapsed}`
+    signatureOf: ({path, label, depth, size, isCollapsed}) => {
+      if (size) return JSON.stringify([path, label, depth, size, isCollapsed])
       const entry = list.entries.get(path), draft = isEditable && getDraft(ns, path)
-      return JSON.stringify([path, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path), changedSince.has(path), readersOf(entry)])
+      return JSON.stringify([
+        path, label, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path),
+        changedSince.has(path), readersOf(entry),
+      ])
     },
     renderRow(row) {
       const element = row.size ? folderRow(row) : settingRow(row)
-      element.style.setProperty('--depth', Math.min(row.depth, 6))
+      element.style.setProperty('--depth', String(Math.min(row.depth, 6)))
       return element
     },
   })
-  fill(table.head, isSelectable && h('th.select', selectAll), h('th.key', 'Key'), h('th', 'Value'), h('th.updated', 'Updated'))
+  fill(table.head, isSelectable && h('th.select', selectAll), h('th.key', 'Key'), h('th', 'Value'),
+    h('th.updated', 'Updated'))
   const markOpen = trackOpenSetting(table.element, signal)
 
-  const readersOf = entry => isSealed(entry?.value) && recipients && (recipients.of(entry.value) ?? recipients.names).join(', ')
+  const readersOf = entry =>
+    isSealed(entry?.value) && recipients && (recipients.of(entry.value) ?? (when ? [] : recipients.names)).join(', ')
 
-  function folderRow({path, size, isCollapsed}) {
+  function folderRow({path, label, size, isCollapsed}) {
     const onclick = () => {
       if (!collapsedFolders.delete(`${ns}/${path}`)) collapsedFolders.add(`${ns}/${path}`)
       draw()
     }
-    return h('tr.folder', isSelectable && h('td.select'), h('td.key', {colspan: 2},
-      h('button', {type: 'button', onclick, 'data-row': true, 'aria-expanded': String(!isCollapsed), 'aria-label': 'Folder ' + path, 'data-size': number(size)},
-        icon('chevron'), mono(path.split('/').at(-2)))),
+    const props = {
+      type: 'button', onclick, 'data-row': true, 'aria-expanded': String(!isCollapsed),
+      'aria-label': 'Folder ' + path, 'data-size': number(size),
+    }
+    return h('tr.folder', isSelectable && h('td.select'),
+      h('td.key', {colspan: 2}, h('button', props, icon('chevron'), mono(breakable([label])))),
       h('td.updated'))
   }
 
-  function settingRow({path: key}) {
+  function settingRow({path: key, label}) {
     const entry = list.entries.get(key), draft = isEditable && getDraft(ns, key), shown = draft || entry
-    const isSwitch = isEditable && isBooleanText(entry?.value) && isBooleanText(shown.value) && !shown.isSecret
+    const isSwitch = isEditable && isBooleanText(entry?.value) && isBooleanText(shown.value) &&
+      !(draft && draft.isSecret)
     const readers = !draft && readersOf(entry), isMasked = changedSince.has(key) && mayBePassword(key, entry.value)
     return h('tr.setting', {class: draft && 'unsaved', onclick: followLink},
-      isSelectable && h('td.select', entry && checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
-      h('td.key', h('a', {href: href(ref, key), 'data-row': true, 'aria-label': key}, keyName(key.slice(key.lastIndexOf('/') + 1)))),
+      isSelectable && h('td.select',
+        entry && checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
+      h('td.key', h('a', {href: href(ref, key), 'data-row': true, 'aria-label': key}, keyName(label))),
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
         isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
-        readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(), changedSince.has(key) && badge('Changed since', 'warning'))),
+        readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(),
+        changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }
 
@@ -103,12 +124,13 @@ export async function namespaceView(route, signal) {
 
   function drawSelection(keys) {
     for (const key of selected) if (!list.entries.has(key)) selected.delete(key)
-    selectAll.firstChild.checked = selected.size > 0 && shownKeys.every(key => selected.has(key) || !list.entries.has(key))
+    setChecked(selectAll, selected.size > 0 && shownKeys.every(key => selected.has(key) || !list.entries.has(key)))
     const isEverything = list.isComplete && selected.size >= keys.length // too many keys would not fit in a URL
     const clear = () => select([...selected], false)
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button('Copy to…', () => copyToNamespace(ns, isEverything ? null : [...selected].sort())),
-      isEditable && button('Delete…', () => deleteSettings(ns, [...selected], clear), {kind: 'danger', icon: 'trash', 'aria-label': 'Delete selected'}),
+      isEditable && button('Delete…', () => deleteSettings(ns, [...selected], clear),
+        {kind: 'danger', icon: 'trash', 'aria-label': 'Delete selected'}),
       button('Clear', clear, {kind: 'quiet'})))
   }
 
@@ -117,12 +139,15 @@ export async function namespaceView(route, signal) {
     const keys = (added.length ? [...list.keys, ...added].sort() : list.keys).filter(key => key !== recipientsKey)
     const matches = matcher(filter), isFiltered = !!filter.value.trim()
     const searchable = entry => !entry || isSealed(entry.value) ? '' : entry.value
-    shownKeys = isFiltered ? keys.filter(key => matches(`${key}\n${searchable(list.entries.get(key))}`)) : keys
+    shownKeys = isFiltered ? keys.filter(key => matches(searchable(list.entries.get(key)), key)) : keys
 
-    table.show(treeRows(shownKeys, path => !isFiltered && collapsedFolders.has(`${ns}/${path}`)), emptyTable(isFiltered))
-    patch(total, isFiltered && `${number(shownKeys.length)} of `, count(keys.length, 'setting'), !list.isComplete && ', loading more…')
-    patch(recipientsLink, recipients?.names.length > 0 && h('a.recipients-link', {href: href(ref, recipientsKey)},
-      icon('lock'), `Secrets for ${recipients.names.slice(0, 3).join(', ')}`, recipients.names.length > 3 && ` and ${recipients.names.length - 3} more`))
+    table.show(treeRows(shownKeys, path => !isFiltered && collapsedFolders.has(`${ns}/${path}`)),
+      emptyTable(isFiltered))
+    patch(total, isFiltered && `${number(shownKeys.length)} of `, count(keys.length, 'setting'),
+      !list.isComplete && ', loading more…')
+    const names = when ? [] : recipients?.names ?? []
+    patch(recipientsLink, names.length > 0 && h('a.recipients-link', {href: viewHref('sharing', ns)}, icon('lock'),
+      `Secrets for ${names.slice(0, 3).join(', ')}`, names.length > 3 && ` and ${names.length - 3} more`))
     drawSelection(keys)
     markOpen()
   }
@@ -144,7 +169,8 @@ export async function namespaceView(route, signal) {
     fill(timelineBox, element)
     await ready
   }
-  const travel = button('Time travel', toggleTimeline, {icon: 'clock', id: 'time-travel', 'aria-expanded': 'false', hidden: !!when})
+  const travel = button('Time travel', toggleTimeline,
+    {icon: 'clock', id: 'time-travel', 'aria-expanded': 'false', hidden: !!when})
 
   if (when) {
     const loadChanges = async () => {
@@ -155,8 +181,10 @@ export async function namespaceView(route, signal) {
     }
     await Promise.all([toggleTimeline(), loadLive(signal, event => event.namespace === ns, loadChanges)])
   }
-  const affectsRecipients = ({namespace, key}) => namespace === namesNamespace || namespace === ns && key === recipientsKey
-  loadLive(signal, affectsRecipients, async () => { recipients = await loadRecipients(ref, signal); draw() }).catch(ignoreOutage)
+  loadLive(signal, event => affectsRecipients(ns, event), async () => {
+    recipients = await loadRecipients(ns, signal)
+    draw()
+  }).catch(ignoreOutage)
 
   const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
   on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
@@ -164,14 +192,20 @@ export async function namespaceView(route, signal) {
   drawHeader()
   draw()
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)
-  return {title: ref, content: [header, banner, timelineBox, toolbar, table.element], selection}
+  return {
+    title: ref, content: [header, !when && failureNotices([ns], signal), banner, timelineBox, toolbar, table.element],
+    selection,
+  }
 }
 
 function pastBanner(route, changed) {
   const {ns, when} = route
   return h('div.callout.warning.row', {id: 'past'}, icon('clock'),
-    h('span.grow', h('b', when === '0' ? 'You are viewing a time before the first change. ' : `You are viewing revision ${when}. `),
+    h('span.grow',
+      h('b', when === '0' ? 'You are viewing a time before the first change. ' : `You are viewing revision ${when}. `),
       changed ? `${count(changed, 'setting differs', 'settings differ')} from now.` : 'Nothing differs from now.'),
-    changed > 0 && [linkButton('Compare', compareHref(route)), canWrite(ns) && button('Restore all…', () => restore(refOf(route)))],
+    changed > 0 && [
+      linkButton('Compare', compareHref(route)), canWrite(ns) && button('Restore all…', () => restore(refOf(route))),
+    ],
     linkButton('Back to now', href(ns), {kind: 'primary'}))
 }

@@ -4,7 +4,8 @@ import * as patterns from './patterns.js'
 import {isSealed} from './services.js'
 
 const matches = (list, text) => patterns[list].some(pattern => pattern.test(text))
-const findAll = (list, text) => patterns[list].flatMap(pattern => [...text.matchAll(new RegExp(pattern, pattern.flags + 'g'))])
+const findAll = (list, text) =>
+  patterns[list].flatMap(pattern => [...text.matchAll(new RegExp(pattern, pattern.flags + 'g'))])
 const wordsOf = name => ('_' + name.replace(/([a-z0-9])([A-Z])/g, '$1_$2')).replace(/[^A-Za-z0-9]/gu, '_').toUpperCase()
 
 // looksLikePassword reports whether a setting appears to hold an unencrypted credential.
@@ -12,24 +13,30 @@ export function looksLikePassword(name, value) {
   value = value.trim()
   if (isSealed(value) || value === '(sealed)') return false
   return isPasswordField(wordsOf(name), value) || matches('passwordValue', value) ||
-    findAll('passwordSlot', value).some(([, password]) => !matches('placeholder', password)) || hasField(value, isPasswordField)
+    findAll('passwordSlot', value).some(([, password]) => !matches('placeholder', password)) ||
+    hasField(value, isPasswordField)
 }
 
 // mayBePassword reports whether a preview should hide a setting's value.
 export function mayBePassword(name, value) {
   value = value.trim()
   if (isSealed(value) || value === '(sealed)' || matches('publicKeys', value)) return false
-  const words = wordsOf(name), isPublic = matches('identifierName', words) || matches('quantity', value) || matches('placeholder', value)
-  return isSuspectField(words, value) || !isPublic && (matches('suspectValue', value) || matches('randomValue', value)) ||
+  const words = wordsOf(name)
+  const isPublic = matches('identifierName', words) || matches('quantity', value) || matches('placeholder', value)
+  return isSuspectField(words, value) ||
+    !isPublic && (matches('suspectValue', value) || matches('randomValue', value)) ||
     hasField(value, isSuspectField) || looksLikePassword(name, value)
 }
 
-const isRandomKey = (words, value) => matches('keyName', words) && !matches('lookupKeyName', words) && matches('randomValue', value)
+const isRandomKey = (words, value) =>
+  matches('keyName', words) && !matches('lookupKeyName', words) && matches('randomValue', value)
 
-const isPasswordField = (words, value) => (matches('passwordName', words) || isRandomKey(words, value)) && !matches('descriptiveName', words) &&
+const isPasswordField = (words, value) =>
+  (matches('passwordName', words) || isRandomKey(words, value)) && !matches('descriptiveName', words) &&
   !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
 
-const isSuspectField = (words, value) => matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&
+const isSuspectField = (words, value) =>
+  matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&
   !(matches('descriptiveName', words) && matches('quantity', value))
 
 // hasField reports whether text contains a field that passes a test.

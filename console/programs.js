@@ -65,7 +65,8 @@ export async function trackRollout(ns, revision, before, isTemporary) {
     const mayReturn = gone.length && Date.now() - graceStart < gracePeriod
     if (!failed.length && (isInProgress || mayReturn)) continue
     if (failed.length || isHarmful) {
-      return reportFailure({ns, revision, reason: describeFailure(failed, gone), aftermath: describeAftermath(failed)}, isTemporary && isHarmful)
+      return reportFailure({ns, revision, reason: describeFailure(failed, gone), aftermath: describeAftermath(failed)},
+        isTemporary && isHarmful)
     }
     if (gone.length) report(`${progress}; gone: ${listNames(gone)}`)
     return
@@ -83,9 +84,14 @@ function describeFailure(failed, gone) {
 
 const reasonExited = 'exited with status 0' // as in run_supervisor.go
 
-/** Describes the state that a failure leaves applications in, or returns '' if they only disappeared. */
+/**
+ * Describes the state that a failure leaves applications in, or returns '' if they only
+ * disappeared.
+ */
 function describeAftermath(failed) {
-  if (failed.some(({reason}) => reason === reasonExited)) return 'An application that exits with status 0 is not restarted.'
+  if (failed.some(({reason}) => reason === reasonExited)) {
+    return 'An application that exits with status 0 is not restarted.'
+  }
   return failed.length ? 'The failed applications keep their previous settings.' : ''
 }
 

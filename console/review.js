@@ -6,14 +6,16 @@ import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
-import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
+import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
+  toast} from './components.js'
 import {state, on} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
 import {ago, count, keyName, mono} from './format.js'
 import {$, h, fill, sleep} from './dom.js'
 
 /**
- * @typedef {{key: string, from: ?object, to: ?object}} Row  An entry before and after; null if absent.
+ * @typedef {{value: string, type: string, revision?: number, isSummary?: boolean}} Side
+ * @typedef {{key: string, from: ?Side, to: ?Side}} Row  An entry before and after; null if absent.
  *
  * @typedef {object} Plan
  * @property {any} title               names the namespace, if there is one
@@ -23,6 +25,7 @@ import {$, h, fill, sleep} from './dom.js'
  * @property {any} [notes]             content above the diff
  * @property {string} [verb]           the label of the Save button
  * @property {boolean} [isDestructive]
+ * @property {boolean} [isWide]        by default, if there are rows
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
  * @property {{comment?: string, duration?: string}} [input]  the form's content, updated as the user types
  * @property {string} [idPrefix]       of the correlation ID
@@ -45,7 +48,8 @@ function diffRows(rows) {
     more.replaceWith(...diffRows(rest))
   }
   const more = h('p.diff-row', button(`Show more (${count(rest.length, 'setting')} left)`, showMore, {kind: 'small'}))
-  const shown = rows.slice(0, maxRows).map(({key, from, to}) => h('div.diff-row', h('span.key', keyName(key)), maskedDiff(key, from, to)))
+  const shown = rows.slice(0, maxRows)
+    .map(({key, from, to}) => h('div.diff-row', h('span.key', keyName(key)), maskedDiff(key, from, to)))
   return rest.length ? [...shown, more] : shown
 }
 
@@ -55,14 +59,19 @@ on('status', () => updateSaveButton())
 /** Shows a diff, asks for a comment and sends the request. @param {Plan} plan */
 export function review(plan) {
   const {ns = '', rows = [], input = {}, verb = 'Save'} = plan
-  const request = () => ({...plan.request, query: {...plan.request.query, comment: comment.value, revert: duration.revert}})
+  const request = () =>
+    ({...plan.request, query: {...plan.request.query, comment: comment.value, revert: duration.revert}})
   const remember = () => {
     Object.assign(input, {comment: comment.value, duration: duration.text})
     showRequest(request())
   }
-  const comment = h('input', {value: input.comment, placeholder: 'Why? Shown in the history', maxlength: 500, 'data-autofocus': true, oninput: remember})
+  const comment = h('input', {
+    value: input.comment, placeholder: 'Why? Shown in the history', maxlength: 500, 'data-autofocus': true,
+    oninput: remember,
+  })
   const duration = durationPicker(input.duration, remember)
-  const save = submitButton(isProduction(ns) ? `${verb} in production` : verb, {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
+  const save = submitButton(isProduction(ns) ? `${verb} in production` : verb,
+    {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
   const impact = h('p.hint', {id: 'impact', role: 'status'})
   const programs = loadPrograms(rows.length ? ns : '').catch(() => ({items: []}))
   programs.then(list => fill(impact, describeImpact(list)))
@@ -70,17 +79,20 @@ export function review(plan) {
   const exposed = rows.find(exposesSecret)
   const encryptsPlaintext = rows.some(({from, to}) => from && to?.isSummary && !isSealed(from.value))
   let isSaving = false
-  const update = updateSaveButton = () => { save.disabled = isSaving || !!exposed || state.health.status === 'not-ready' }
+  const update = () => { save.disabled = isSaving || !!exposed || state.health.status === 'not-ready' }
+  updateSaveButton = update
   update()
 
   const form = openDialog({
-    title: plan.title, ns, isWide: rows.length > 0, onSubmit: submit, actions: [cancelButton(), save],
+    title: plan.title, ns, isWide: plan.isWide ?? rows.length > 0, onSubmit: submit, actions: [cancelButton(), save],
     body: [
       plan.notes,
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
-      encryptsPlaintext && callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
-      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'}, diffRows(rows.toSorted(recipientsLast))),
+      encryptsPlaintext &&
+        callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
+      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
+        diffRows(rows.toSorted(recipientsLast))),
       field('Comment', comment),
       rows.length > 0 && !plan.isPermanent && duration.element,
       impact,
@@ -125,8 +137,8 @@ export function review(plan) {
 }
 
 /**
- * Sends a write, and returns {revision, body}. If the response is lost, the audit log determines the
- * outcome, and there is no body.
+ * Sends a write, and returns {revision, body}. If the response is lost, the audit log determines
+ * the outcome, and there is no body.
  */
 async function commit(ns, request, idPrefix = 'console-', report) {
   const id = idPrefix + [...crypto.getRandomValues(new Uint32Array(4))].map(n => n.toString(36)).join('')
@@ -157,61 +169,98 @@ async function commit(ns, request, idPrefix = 'console-', report) {
     if (revision) return {revision}
     if (revision === null) throw Object.assign(failure, {detail: 'The change was not saved. It is safe to try again.'})
   }
-  throw Object.assign(failure, {detail: 'Could not determine whether the change was saved. Check the history before you try again.'})
+  throw Object.assign(failure, {
+    detail: 'Could not determine whether the change was saved. Check the history before you try again.',
+  })
 }
 
 /**
+ * @typedef {object} BatchFields
+ * @property {Partial<import('./api.js').Request>} request  the path defaults to the namespace's entries
+ * @property {(row: Row) => Row} [mapRow]  changes how a row is displayed
+ *
+ * @typedef {Omit<Plan, 'request'> & BatchFields} BatchPlan
+ */
+
+/**
  * Reviews a write to several keys of ns, using a dry run to get the diff. After a write conflict it
- * retries once, provided that the diff is still the one that was reviewed. The plan may also have:
- *   mapRow(row)        changes how a row is displayed
- * @param {Plan} plan
+ * retries once, provided that the diff is still the one that was reviewed.
+ * @param {string} ns
+ * @param {BatchPlan} plan
  */
 export async function reviewBatch(ns, plan, previous = null) {
   plan.input ??= {}
-  const {route} = state, query = {...plan.request.query}
-  if (query.from) query.from = await pinRevision(query.from)
-  const {body, headers} = await send({path: configPath(ns), ...plan.request, query: {...query, 'dry-run': true}})
-  const etag = headers.get('ETag') // of the state being reviewed
-
-  const isCopy = query.from && query.from.split('@')[0] !== ns
-  const forCLI = isCopy ? await rowsNeedingEncryption(ns, !!etag, body.items) : []
-  const exposed = query.from ? body.items.filter(exposesSecret) : []
-  const skipped = new Set([...exposed, ...forCLI])
-  const rows = body.items.filter(row => !skipped.has(row)).map(row => plan.mapRow?.(row) ?? row)
-  const request = {path: configPath(ns), ...plan.request, query, headers: etag ? {'If-Match': etag} : {'If-None-Match': '*'}}
-  if (skipped.size && request.method === 'PATCH') request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
-  else if (skipped.size) query.key = rows.map(({key}) => key)
-
-  const warnings = (body.notes ?? []).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
-  const notes = [
-    plan.notes,
-    warnings.map(serverWarning),
-    await explainSkipped(ns, body.left ?? []),
-    exposed.map(row => callout('warning', 'Skipped: ', secretWarning(row))),
-    forCLI.length > 0 && copyCommandHelp(plan.request.query.from, ns, forCLI),
-  ]
+  const {route} = state, preview = await previewBatch(ns, plan.request)
   if (route !== state.route) return // the user has navigated away
+  const rows = preview.rows.map(row => plan.mapRow?.(row) ?? row), notes = [plan.notes, preview.notes]
   if (!rows.length) {
-    const summary = h('p', body.left?.length ? 'Nothing to undo.' : 'No changes to save.')
+    const summary = h('p', preview.hasLeft ? 'Nothing to undo.' : 'No changes to save.')
     return openDialog({title: plan.title, ns, body: [summary, notes], actions: submitButton('Close')})
   }
 
   const signature = JSON.stringify(rows.map(({key, from, to}) => [key, from?.revision, to?.value, to?.type]))
   const isAsReviewed = signature === previous?.signature
-  const retryNote = !isAsReviewed ? 'These settings changed during your review. Check the updated diff.'
-    : previous.wasRetried && 'Not saved. Either this namespace is changing constantly, or a proxy strips the ETag header from responses.'
-  const deleted = rows.filter(({to}) => !to).length, size = count(rows.length, 'setting')
-  const summary = deleted === rows.length ? `${size} will be deleted in one revision.`
-    : [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
   review({
-    isDestructive: deleted > 0, ...plan, ns, rows, request,
-    notes: [previous && retryNote && callout('warning', retryNote), notes, h('p.muted', summary)],
+    isDestructive: rows.some(({to}) => !to), ...plan, ns, rows, request: preview.request,
+    notes: [previous && retryNote(isAsReviewed, previous.wasRetried), notes, h('p.muted', summarize(rows))],
     onConflict: () => reviewBatch(ns, plan, {signature, wasRetried: isAsReviewed}),
   })
   if (isAsReviewed && !previous.wasRetried) $('save').click()
 }
 
-/** Pins a reference to its current revision, so that later changes to it cannot alter what was reviewed. */
+/**
+ * Does a dry run. It returns the rows, notes about them, and the request that saves exactly those
+ * rows.
+ */
+async function previewBatch(ns, planned) {
+  const request = {path: configPath(ns), ...planned, query: {...planned.query}}, {query} = request
+  if (query.from) query.from = await pinRevision(query.from)
+  const {body, headers} = await send({...request, query: {...query, 'dry-run': true}})
+  const etag = headers.get('ETag') // of the state being reviewed
+  request.headers = etag ? {'If-Match': etag} : {'If-None-Match': '*'}
+
+  const isCopy = query.from && query.from.split('@')[0] !== ns
+  const forCLI = isCopy ? await rowsNeedingEncryption(ns, body.items) : []
+  const exposed = query.from ? body.items.filter(exposesSecret) : []
+  const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI]))
+  const warnings = (body.notes ?? []).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
+  const notes = [
+    warnings.map(serverWarning),
+    await explainSkipped(ns, body.left ?? []),
+    exposed.map(row => callout('warning', 'Skipped: ', secretWarning(row))),
+    forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
+  ]
+  return {request, rows, notes, hasLeft: body.left?.length > 0}
+}
+
+/** Makes the request of a copy or a restore leave out some rows, and returns the others. */
+function skipRows(request, all, skipped) {
+  if (!skipped.size) return all
+  const rows = all.filter(row => !skipped.has(row))
+  if (request.method === 'PATCH') {
+    request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
+  } else {
+    request.query.key = rows.map(({key}) => key)
+  }
+  return rows
+}
+
+function retryNote(isAsReviewed, wasRetried) {
+  if (!isAsReviewed) return callout('warning', 'These settings changed during your review. Check the updated diff.')
+  return wasRetried && callout('warning',
+    'Not saved. Either this namespace is changing constantly, or a proxy strips the ETag header from responses.')
+}
+
+function summarize(rows) {
+  const deleted = rows.filter(({to}) => !to).length, size = count(rows.length, 'setting')
+  if (deleted === rows.length) return `${size} will be deleted in one revision.`
+  return [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
+}
+
+/**
+ * Pins a reference to its current revision, so that later changes to it cannot alter what was
+ * reviewed.
+ */
 async function pinRevision(ref) {
   if (/@\d+$/.test(ref)) return ref
   const {headers} = await send({path: `/namespaces/${ref}/keys`, query: {limit: 1, consistent: true}}, quiet)
@@ -224,7 +273,8 @@ async function explainSkipped(ns, keys) {
   const histories = await Promise.all(keys.slice(0, limit).map(key => get('/audit/' + ns, {key, limit: 5}, quiet)))
   const events = histories.map(({body}) => body.items.find(isConfigEvent)).filter(Boolean)
   return [
-    events.map(({actor, key, timestamp}) => callout('warning', h('b', actor), ' modified ', mono(key), ' ', ago(timestamp), ', so it is skipped.')),
+    events.map(({actor, key, timestamp}) =>
+      callout('warning', h('b', actor), ' modified ', mono(key), ' ', ago(timestamp), ', so it is skipped.')),
     keys.length > limit && callout('warning', `${count(keys.length - limit, 'more setting')} skipped.`),
   ]
 }

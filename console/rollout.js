@@ -8,7 +8,8 @@ const commandOf = ({name}) => name.split('@')[0]
 function groupOf(program, revision) {
   if (!isService(program)) return 'deferred'
   if (program.seen < revision) return 'pending'
-  if (program.state === 'failed') return program.revision < revision ? 'failed' : 'running' // or a later change broke it
+  // If it has run this revision, a later change broke it.
+  if (program.state === 'failed') return program.revision < revision ? 'failed' : 'running'
   return ['running', 'waiting'].includes(program.state) ? program.state : 'pending'
 }
 

@@ -8,14 +8,15 @@ import {$, h, fill} from './dom.js'
  * @callback View
  * @param {import('./state.js').Route} route
  * @param {AbortSignal} signal
- * @returns {Promise<{title: string, content: any, selection?: Element}>} selection goes in the dock
+ * @returns {Promise<{title?: string, content: any, selection?: Element}>} selection goes in the dock
  */
 
 /** @type {Record<string, View>} The pages by name, and "setting" for the side panel. */
 export const views = {
   invalid: async ({args: [ref]}) => ({
     title: 'Invalid link',
-    content: emptyState('alert', 'Invalid link', h('p', `"${ref}" is not a valid namespace or revision.`), linkButton('Back', href())),
+    content: emptyState('alert', 'Invalid link', h('p', `"${ref}" is not a valid namespace or revision.`),
+      linkButton('Back', href())),
   }),
 }
 
@@ -36,7 +37,7 @@ function parse(hash) {
   switch (view) {
     case 'service': return route(view, args[1], args.slice(2), args.slice(0, 1))
     case 'choose': return route('namespace', args[0])
-    case 'history': case 'import': return route(view, args[0])
+    case 'history': case 'import': case 'applications': case 'sharing': return route(view, args[0])
     case 'compare': return {...route(view, args[1] ?? args[0], [], args), when: ''}
     case 'search': case 'cluster': case 'access': return route(view, '', [], args)
     default: return route('home')
@@ -52,8 +53,10 @@ export function pageHref(route) {
 let page = {controller: new AbortController()}, panel = new AbortController(), pending = new AbortController()
 const scrollPositions = new Map() // by page
 
-/** Shows the view that the URL names. The old view stays, read-only, until the new one has loaded. */
-export async function navigate({force} = {}) {
+/**
+ * Shows the view that the URL names. The old view stays, read-only, until the new one has loaded.
+ */
+export async function navigate({force = false} = {}) {
   const route = parse(location.hash), previous = state.route, focusedId = document.activeElement.id
   pending.abort()
   panel.abort()
@@ -86,7 +89,9 @@ export async function navigate({force} = {}) {
   fill($('panel'))
   const opener = previous.key && [...$('main').querySelectorAll('a')].find(link => link.hash === previous.hash)
   const stepper = ['earlier', 'later'].includes(focusedId) && $('main').querySelector(`#${focusedId}:enabled`)
-  if (document.activeElement !== $('find')) focus(opener || stepper || $('main').querySelector('[data-autofocus]') || $('main'))
+  if (document.activeElement !== $('find')) {
+    focus(opener || stepper || $('main').querySelector('[data-autofocus]') || $('main'))
+  }
 }
 
 async function openPanel(route) {
@@ -117,7 +122,8 @@ async function load(view, route, signal) {
     if (signal.aborted) return null
     if (error.status === undefined) throw error
     const back = route.hash === href(route.ns) ? href() : href(route.ns)
-    const content = emptyState('alert', 'Could not load this page', h('p', {role: 'alert'}, error.detail), linkButton('Back', back))
+    const content = emptyState('alert', 'Could not load this page', h('p', {role: 'alert'}, error.detail),
+      linkButton('Back', back))
     return {title: 'Error', content, hasFailed: true}
   }
 }

@@ -25,15 +25,19 @@ function parseRule(text) {
  */
 export async function loadRules(ns, key, signal) {
   if (state.namespaces.get(ns)?.rulesFor) return [] // rules do not apply to rules
-  const sources = [...state.namespaces.values()].filter(({rulesFor}) => rulesFor?.some(pattern => matchesPattern(pattern, ns)))
-  const lists = await Promise.all(sources.map(({path}) => getAll(configPath(path), {}, {signal, quiet: true}).catch(ifMissing([]))))
+  const sources = [...state.namespaces.values()]
+    .filter(({rulesFor}) => rulesFor?.some(pattern => matchesPattern(pattern, ns)))
+  const lists = await Promise.all(
+    sources.map(({path}) => getAll(configPath(path), {}, {signal, quiet: true}).catch(ifMissing([]))))
   return lists.flat()
     .filter(rule => variableName(rule.key) === variableName(key) && ![rulesKey, recipientsKey].includes(rule.key))
     .map(({namespace, value}) => ({text: value, source: namespace, ...parseRule(value)}))
 }
 
 export function validateKey(key) {
-  if (key.split('/').some(part => ['', '.', '..'].includes(part))) return {error: 'Path segments cannot be empty, "." or ".."'}
+  if (key.split('/').some(part => ['', '.', '..'].includes(part))) {
+    return {error: 'Path segments cannot be empty, "." or ".."'}
+  }
   return new TextEncoder().encode(key).length > 512 ? {error: 'The key is longer than 512 bytes'} : {}
 }
 
@@ -47,13 +51,13 @@ export function rangeError(value, rules) {
 }
 
 /** Returns an error message if a value is invalid for its type, and '' otherwise. */
-export function typeError({value, type}) {
+export function typeError({value, type, isSecret = false}) {
   if (type === 'bool' && value !== 'true' && value !== 'false') return 'Enter true or false'
   if (type === 'number' && !/^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/.test(value)) return 'Not a valid number'
   try {
     if (type === 'json') JSON.parse(value)
   } catch (error) {
-    return error.message
+    return isSecret ? 'Not valid JSON' : error.message // which may quote the value
   }
   return ''
 }

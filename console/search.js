@@ -24,20 +24,28 @@ function excerpt(text, words) {
 function resultRow({namespace, key = '', value, comment}, words) {
   const isInComment = comment && words.some(word => !`${namespace}/${key}\n${value}`.toLowerCase().includes(word))
   return h('tr', {onclick: followLink},
-    h('td.namespace', h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production', 'data-row': !key}, h('span', highlight(namespace, words)))),
-    h('td.key', key ? h('a', {href: href(namespace, key), 'data-row': true, 'aria-label': `${namespace}/${key}`}, highlight(key, words)) : h('span.muted', 'Namespace')),
-    h('td.cell', key && h('div', !value || isSealed(value) ? valuePreview({value}) : h('span.value', highlight(excerpt(value, words), words))),
+    h('td.namespace',
+      h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production', 'data-row': !key},
+        h('span', highlight(namespace, words)))),
+    h('td.key', key ? h('a', {href: href(namespace, key), 'data-row': true, 'aria-label': `${namespace}/${key}`},
+      highlight(key, words)) : h('span.muted', 'Namespace')),
+    h('td.cell', key && h('div',
+      !value || isSealed(value) ? valuePreview({value}) : h('span.value', highlight(excerpt(value, words), words))),
       (isInComment || !key) && h('p.hint', highlight(comment, words))))
 }
 
 /** @type {import('./router.js').View} */
 export async function searchView({args}, signal) {
-  const text = args.join('/'), words = text.toLowerCase().split(/\s+/).filter(Boolean), namespaces = [...state.namespaces.values()]
+  const text = args.join('/'), words = text.toLowerCase().split(/\s+/).filter(Boolean)
+  const namespaces = [...state.namespaces.values()]
   const results = !words.length ? [] : namespaces
     .filter(({path, description}) => words.every(word => `${path}\n${description}`.toLowerCase().includes(word)))
     .map(({path, description}) => ({namespace: path, comment: description}))
   const status = h('div.toolbar.muted', {id: 'total', role: 'status'})
-  const table = pagedTable({kind: 'results', label: 'Results', signatureOf: ({namespace, key}) => `${namespace}/${key ?? ''}`, renderRow: row => resultRow(row, words)})
+  const table = pagedTable({
+    kind: 'results', label: 'Results', signatureOf: ({namespace, key}) => `${namespace}/${key ?? ''}`,
+    renderRow: row => resultRow(row, words),
+  })
   fill(table.head, h('th.namespace', 'Namespace'), h('th.key', 'Key'), h('th', 'Value'))
 
   let cursor = '', searched = 0
@@ -49,16 +57,23 @@ export async function searchView({args}, signal) {
     results.push(...body.items)
     searched += body.searched
     cursor = body.pagination.nextCursor
-    table.show(results, emptyState('search', cursor ? 'Searching…' : 'Nothing matches', h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
-    fill(status, cursor ? `${found()}. Searched ${number(searched)} of ${count(total(), 'setting')}…` : `${found()} in ${count(searched, 'setting')}`)
+    table.show(results, emptyState('search', cursor ? 'Searching…' : 'Nothing matches',
+      h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
+    fill(status, cursor ? `${found()}. Searched ${number(searched)} of ${count(total(), 'setting')}…`
+      : `${found()} in ${count(searched, 'setting')}`)
   }
 
   async function loadBatch() {
     try {
       for (const limit = results.length + batchSize; cursor && results.length < limit;) await loadPage()
-      if (cursor) fill(status, `${found()}. ${count(total() - searched, 'setting')} not searched yet.`, button('Continue search', loadBatch, {kind: 'small'}))
+      if (cursor) {
+        fill(status, `${found()}. ${count(total() - searched, 'setting')} not searched yet.`,
+          button('Continue search', loadBatch, {kind: 'small'}))
+      }
     } catch (error) {
-      if (!signal.aborted) fill(status, `${found()}. Could not search ${count(total() - searched, 'setting')}: ${error.detail}`)
+      if (!signal.aborted) {
+        fill(status, `${found()}. Could not search ${count(total() - searched, 'setting')}: ${error.detail}`)
+      }
     }
   }
 

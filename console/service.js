@@ -1,39 +1,53 @@
 // The matrix of a service: one row per key, one column per environment.
 
-import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs} from './tables.js'
+import {valuePreview, unsavedBadge, followLink, failureNotices, trackOpenSetting, environmentTabs} from './tables.js'
 import {EntryList} from './store.js'
-import {button, linkButton, checkbox, badge, callout, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
+import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
+  pageHeader} from './components.js'
 import {state, on, emit, canWrite, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
-import {isSealed, environmentsOf, isProduction, recipientsKey} from './services.js'
-import {count, keyName, mono, number} from './format.js'
+import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey} from './services.js'
+import {count, keyName, mono, number, typeName} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
-const {newSetting, copySettings} = lazy('./actions.js')
+const {newSetting} = lazy('./actions.js')
+const {promote} = lazy('./promote.js')
 
 /**
- * Returns, for each entry of a row, whether it differs from the nearest one to its left. Two secrets
- * cannot be compared, and count as equal.
+ * Returns, for each entry of a row, whether it differs from the nearest one to its left. Two
+ * secrets can be compared only by their types.
  */
 function differences(entries) {
-  const same = (a, b) => isSealed(a.value) && isSealed(b.value) || a.value === b.value && a.type === b.type
+  const same = (a, b) => (isSealed(a.value) && isSealed(b.value) || a.value === b.value) && typeOf(a) === typeOf(b)
   return entries.map((entry, i) => {
     const previous = entries.slice(0, i).findLast(Boolean)
     return !!entry && !!previous && !same(previous, entry)
   })
 }
 
+function columnHeading({ns, environment, list}) {
+  const size = list.entries.size - Number(list.entries.has(recipientsKey))
+  return h('th', {class: isProduction(ns) && 'production'}, h('a', {href: href(ns), title: 'Open ' + ns}, environment),
+    h('span.tally', number(size), !list.isComplete && '…'))
+}
+
+const searchable = entry => isSealed(entry?.value) ? '' : entry?.value
+
 /** @type {import('./router.js').View} */
 export async function serviceView({args: [service]}, signal) {
   const members = environmentsOf(state.namespaces.values(), service), crumbs = [['Settings', href()]]
   if (!members.length) {
-    return {title: service, content: emptyState('grid', ['Service ', mono(service), ' has no environments'], linkButton('Back', href()))}
+    return {
+      title: service,
+      content: emptyState('grid', ['Service ', mono(service), ' has no environments'], linkButton('Back', href())),
+    }
   }
   let draw = () => {}
   const columns = await Promise.all(members.map(async ({path: ns, environment}) =>
     ({ns, environment, list: await EntryList.open(ns, signal, () => draw())})))
 
   const targets = columns.filter(({ns}) => canWrite(ns)), canPromote = targets.length > 0 && columns.length > 1
-  const hrefOf = (ns, key) => columns.some(column => column.ns === ns) ? viewHref('service', service, ns, encodeKey(key)) : href(ns, key)
+  const hrefOf = (ns, key) =>
+    columns.some(column => column.ns === ns) ? viewHref('service', service, ns, encodeKey(key)) : href(ns, key)
   const selected = new Set()
   let mode = 'all', shownRows = []
 
@@ -44,22 +58,30 @@ export async function serviceView({args: [service]}, signal) {
   const draftOf = (ns, key) => canWrite(ns) && getDraft(ns, key)
   const table = pagedTable({
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
-    signatureOf: ({key, entries, isMissing}) => JSON.stringify([key, selected.has(key), isMissing, entries.map(entry => entry?.revision),
-      columns.map(({ns}) => draftOf(ns, key)).map(draft => draft && [draft.value.slice(0, 500), draft.isSecret])]),
+    signatureOf: ({key, entries, isMissing}) => JSON.stringify([
+      key, selected.has(key), isMissing, entries.map(entry => entry?.revision),
+      columns.map(({ns}) => draftOf(ns, key))
+        .map(draft => draft && [draft.value.slice(0, 500), draft.type, draft.isSecret]),
+    ]),
   })
-  table.element.style.setProperty('--columns', columns.length)
+  table.element.style.setProperty('--columns', String(columns.length))
   const markOpen = trackOpenSetting(table.element, signal)
 
   function renderRow({key, entries, differs}) {
+    const values = columns.map(({ns}, i) => draftOf(ns, key) || entries[i])
+    const showsTypes = new Set(values.filter(Boolean).map(typeOf)).size > 1
     const cells = columns.map(({ns, environment, list}, i) => {
-      const draft = draftOf(ns, key), shown = draft || entries[i], isMissing = !shown && list.isComplete
+      const draft = draftOf(ns, key), shown = values[i], isMissing = !shown && list.isComplete
       const tone = draft ? 'unsaved' : isMissing ? 'missing' : differs[i] && 'differs'
-      return h('td.cell', {class: tone, 'data-environment': environment, 'data-production': isProduction(ns), onclick: followLink},
+      const label = {'data-environment': environment, 'data-production': isProduction(ns)}
+      return h('td.cell', {class: tone, ...label, onclick: followLink},
         h('a', {href: hrefOf(ns, key), 'data-row': true, 'data-cell': `${ns}/${key}`},
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
-          shown ? valuePreview(shown) : isMissing ? badge('Missing', 'warning') : '…', draft && unsavedBadge()))
+          shown ? valuePreview(shown) : isMissing ? badge('Missing', 'warning') : '…',
+          shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge()))
     })
-    return h('tr', canPromote && h('td.select', checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
+    return h('tr', canPromote &&
+      h('td.select', checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
       h('th.key', {scope: 'row'}, keyName(key)), cells)
   }
 
@@ -69,26 +91,28 @@ export async function serviceView({args: [service]}, signal) {
   }
 
   draw = () => {
-    const keys = new Set(columns.flatMap(({ns, list}) => [...list.keys, ...canWrite(ns) ? listDrafts(ns).map(({key}) => key) : []]))
+    const keys = new Set(
+      columns.flatMap(({ns, list}) => [...list.keys, ...canWrite(ns) ? listDrafts(ns).map(({key}) => key) : []]))
     keys.delete(recipientsKey)
     for (const key of selected) if (!keys.has(key)) selected.delete(key)
     const matches = matcher(filter), isComplete = columns.every(({list}) => list.isComplete)
     const all = [...keys].sort().map(key => {
       const entries = columns.map(({list}) => list.entries.get(key))
       return {key, entries, differs: differences(entries), isMissing: isComplete && entries.includes(undefined)}
-    }).filter(({key, entries}) => !filter.value || matches([key, ...entries.map(entry => isSealed(entry?.value) ? '' : entry?.value)].join('\n')))
-    const rows = {all, missing: all.filter(row => row.isMissing), differs: all.filter(row => row.differs.includes(true))}
+    }).filter(({key, entries}) => !filter.value || matches(entries.map(searchable).join('\n'), key))
+    const rows = {
+      all, missing: all.filter(row => row.isMissing), differs: all.filter(row => row.differs.includes(true)),
+    }
     shownRows = rows[mode]
 
     fill(modes, Object.entries({all: 'All keys', missing: 'Missing', differs: 'Different'}).map(([name, label]) =>
       button([name !== 'all' && h('i.swatch', {class: name}), label, h('span.tally', number(rows[name].length))],
         () => { mode = name; draw() }, {'aria-pressed': String(name === mode)})))
-    fill(table.head, canPromote && h('th.select', selectAll), h('th.key', 'Key'), columns.map(({ns, environment, list}) =>
-      h('th', {class: isProduction(ns) && 'production'}, h('a', {href: href(ns), title: 'Open ' + ns}, environment),
-        h('span.tally', number(list.entries.size - list.entries.has(recipientsKey)), !list.isComplete && '…'))))
-    const empty = filter.value ? 'No matching settings' : {all: 'No settings yet', missing: 'Every environment has every key', differs: 'No values differ'}[mode]
+    fill(table.head, canPromote && h('th.select', selectAll), h('th.key', 'Key'), columns.map(columnHeading))
+    const empty = filter.value ? 'No matching settings'
+      : {all: 'No settings yet', missing: 'Every environment has every key', differs: 'No values differ'}[mode]
     table.show(shownRows, emptyState(filter.value ? 'search' : mode === 'all' ? 'grid' : 'check', empty))
-    selectAll.firstChild.checked = shownRows.length > 0 && shownRows.every(({key}) => selected.has(key))
+    setChecked(selectAll, shownRows.length > 0 && shownRows.every(({key}) => selected.has(key)))
     promotion.draw()
     markOpen()
   }
@@ -97,7 +121,8 @@ export async function serviceView({args: [service]}, signal) {
   on('namespaces', () => {
     const current = environmentsOf(state.namespaces.values(), service).map(({path}) => path)
     patch(notice, String(current) !== String(columns.map(({ns}) => ns)) &&
-      h('div.callout.info.row', h('span.grow', 'The environments of this service have changed.'), button('Reload', () => emit('reload'))))
+      h('div.callout.info.row', h('span.grow', 'The environments of this service have changed.'),
+        button('Reload', () => emit('reload'))))
   }, signal)
   on('drafts', draw, signal)
   draw()
@@ -107,28 +132,36 @@ export async function serviceView({args: [service]}, signal) {
     description: members.findLast(({description}) => description)?.description,
     actions: [
       environmentTabs(service, ''),
-      targets.length > 0 && button('New setting', () => newSetting(targets[0].ns, hrefOf), {kind: 'primary', icon: 'plus', id: 'new'}),
+      targets.length > 0 &&
+        button('New setting', () => newSetting(targets[0].ns, hrefOf), {kind: 'primary', icon: 'plus', id: 'new'}),
     ],
   })
   const hint = canPromote && h('span.muted.wide-only', 'Click a value to edit it. Select rows to promote them.')
-  return {title: service, content: [header, notice, h('div.toolbar', filter, modes, h('span.grow'), hint), table.element], selection: promotion.element}
+  const failures = failureNotices(columns.map(({ns}) => ns), signal)
+  const toolbar = h('div.toolbar', filter, modes, h('span.grow'), hint)
+  return {title: service, content: [header, failures, notice, toolbar, table.element], selection: promotion.element}
 }
 
-/** Creates the bar that copies the selected keys from one environment to another. */
+/** Creates the bar that promotes the selected keys from one environment to another. */
 function promotionBar(columns, selected, clear) {
   let isChosen = false // once the user picks a direction, it is no longer suggested
   const picker = (label, columns) => h('select', {'aria-label': label, onchange() { isChosen = true; draw() }},
     columns.map(({ns, environment}) => h('option', {value: ns}, environment)))
   const from = picker('Promote from', columns), to = picker('Promote to', columns.filter(({ns}) => canWrite(ns)))
-  const summary = h('b'), promote = button('Promote…', submit, {kind: 'primary'})
-  const element = h('div.action-bar', {hidden: true}, summary, h('div.row', h('label.inline', 'from', from), h('label.inline', 'to', to)),
-    promote, button('Clear', clear, {kind: 'quiet'}))
+  const summary = h('b'), start = button('Promote…', submit, {kind: 'primary'})
+  const element = h('div.action-bar', {hidden: true}, summary,
+    h('div.row', h('label.inline', 'from', from), h('label.inline', 'to', to)),
+    start, button('Clear', clear, {kind: 'quiet'}))
   const listOf = ns => columns.find(column => column.ns === ns).list
 
-  /** Suggests the first environment that lacks a selected key, or else the last, and the nearest source. */
+  /**
+   * Suggests the first environment that lacks a selected key, or else the last, and the nearest
+   * source.
+   */
   function suggest() {
     const keys = [...selected], writable = columns.filter(({ns}) => canWrite(ns))
-    const sourceFor = target => columns.slice(0, columns.indexOf(target)).findLast(({list}) => keys.some(key => list.entries.has(key)))
+    const sourceFor = target =>
+      columns.slice(0, columns.indexOf(target)).findLast(({list}) => keys.some(key => list.entries.has(key)))
     const hasGap = target => keys.some(key => !target.list.entries.has(key) && sourceFor(target)?.list.entries.has(key))
     const target = writable.find(hasGap) ?? writable.findLast(sourceFor) ?? writable[0]
     const others = columns.filter(column => column !== target)
@@ -141,19 +174,11 @@ function promotionBar(columns, selected, clear) {
     if (!selected.size) return isChosen = false
     if (!isChosen) suggest()
     summary.textContent = `${number(selected.size)} selected`
-    promote.disabled = from.value === to.value || ![...selected].some(key => listOf(from.value).entries.has(key))
+    start.disabled = from.value === to.value || ![...selected].some(key => listOf(from.value).entries.has(key))
   }
 
   function submit() {
-    const source = listOf(from.value), {present = [], absent = []} = Object.groupBy([...selected].sort(), key => source.entries.has(key) ? 'present' : 'absent')
-    const isEverything = source.isComplete && source.keys.every(key => key === recipientsKey || selected.has(key)) // too many would not fit in a URL
-    const note = (tone, text, keys) => keys.length > 0 &&
-      callout(tone, text, mono(keys.slice(0, 10).join(', ')), keys.length > 10 && ` and ${keys.length - 10} more`)
-    const notes = [
-      note('warning', ['Unsaved changes in ', mono(from.value), ' are not promoted: '], [...selected].filter(key => getDraft(from.value, key))),
-      note('info', ['Not in ', mono(from.value), ', so left unchanged: '], absent),
-    ]
-    return copySettings({from: from.value, to: to.value, keys: isEverything ? null : present, verb: 'Promote', notes, onSaved: clear})
+    return promote(from.value, to.value, [...selected].sort(), clear)
   }
   return {element, draw}
 }

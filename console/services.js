@@ -1,22 +1,54 @@
-// Conventions: how namespaces form services, which of them are production, and what a secret looks like.
+// Conventions: how namespaces form services, which of them are production, and what a secret looks
+// like.
 
 export const namesNamespace = 'confman.names'
 export const recipientsKey = 'AGE_RECIPIENTS'
 export const rulesKey = 'RULES_FOR'
 
 /** Orders items by key so that the recipient list comes last and the rest stay as they are. */
-export const recipientsLast = (a, b) => (a.key === recipientsKey) - (b.key === recipientsKey)
+export const recipientsLast = (a, b) => Number(a.key === recipientsKey) - Number(b.key === recipientsKey)
 
 /** Reports whether a value is an encrypted secret. */
 export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 
+/**
+ * Returns the label of a secret, or null if the value has none. It is not verified. secret.go
+ * documents the format.
+ */
+export function readLabel(value) {
+  if (!isSealed(value)) return null
+  try {
+    const [header] = atob(value.replace(/-----[A-Z ]+-----|\s/g, '')).split('\n--- ', 1)
+    const [, ns, type, rest, body] = /^-> confman-label (\S+) (\S+)(.*)\n((?:[\w+/]*\n)+)/m.exec(header + '\n')
+    return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1], fingerprints: atob(body).match(/.{16}/gs)}
+  } catch {
+    return null
+  }
+}
+
+/** Returns the type of an entry. That of a secret is the type of its plaintext. */
+export const typeOf = entry => readLabel(entry.value)?.type ?? entry.type
+
+/** Reports whether two labels claim to be of the same plaintext. */
+export function isReencryption(before, after) {
+  const old = readLabel(before), now = readLabel(after)
+  return !!old?.setAt && old.setAt === now?.setAt && old.ns === now.ns
+}
+
+/** Reports whether an audit event may have changed the recipients of ns, or their names. */
+export const affectsRecipients = (ns, {namespace, key}) =>
+  namespace === namesNamespace || namespace === ns && key === recipientsKey
+
+/** Counts the settings of a listed namespace, without its recipients. */
+export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys
+
 // In the order in which a change is promoted.
-const environments = ['dev', 'development', 'test', 'qa', 'stage', 'staging', 'prod', 'production']
+const environments = ['dev', 'development', 'test', 'qa', 'uat', 'stg', 'stage', 'staging', 'prd', 'prod', 'production']
 const suffix = new RegExp(`^(?:(.+)[-_.])?(${environments.join('|')})$`, 'i')
 
 export const isValidNamespace = ns => /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)
 
-export const isProduction = ns => /(^|(?<!(^|[-_.])(non|pre))[-_.])prod(uction)?($|[-_.])/i.test(ns)
+export const isProduction = ns => /(^|(?<!(^|[-_.])(non|pre))[-_.])(prd|prod|production)($|[-_.])/i.test(ns)
 
 /** Reports whether a namespace configures Confman instead of an application. */
 export const isSystem = ({path, rulesFor}) => path === namesNamespace || !!rulesFor
@@ -27,30 +59,44 @@ export const isSystem = ({path, rulesFor}) => path === namesNamespace || !!rules
  */
 export function splitName(ns) {
   const [, service = 'default', environment] = suffix.exec(ns) ?? []
-  const isNegated = /^prod/i.test(environment) && !isProduction(ns) // shop-pre-prod is not the production of shop-pre
+  const isNegated = /^pr/i.test(environment) && !isProduction(ns) // shop-pre-prod is not the production of shop-pre
   return environment && !isNegated ? {service, environment} : null
 }
 
 /**
  * Groups namespaces by service, sorted by name. A namespace without a suffix is a service of its
  * own, whose only member has no environment.
- * @returns {{name: string, members: {path: string, environment?: string}[]}[]}
+ * @returns {{name: string, members: {path: string, service?: string, environment?: string, description?: string}[]}[]}
  */
 export function groupServices(namespaces) {
   const members = [...namespaces].filter(ns => !isSystem(ns)).map(ns => ({...ns, ...splitName(ns.path)}))
   const rank = ({environment}) => environments.indexOf(environment?.toLowerCase())
   return [...Map.groupBy(members, ({service, path}) => service ?? '/' + path).values()]
-    .map(members => ({name: members[0].service ?? members[0].path, members: members.sort((a, b) => rank(a) - rank(b)).map(disambiguate)}))
+    .map(members => ({
+      name: members[0].service ?? members[0].path, members: members.sort((a, b) => rank(a) - rank(b)).map(disambiguate),
+    }))
     .sort((a, b) => a.name.localeCompare(b.name, 'en'))
 }
 
 /** Labels an environment with its full name if it has a twin, as shop-prod has in shop_prod. */
 const disambiguate = (member, _, all) =>
-  all.some(other => other !== member && other.environment === member.environment) ? {...member, environment: member.path} : member
+  all.some(other => other !== member && other.environment === member.environment)
+    ? {...member, environment: member.path} : member
 
 /** Returns the namespaces that are environments of a service. */
 export const environmentsOf = (namespaces, service) =>
   groupServices(namespaces).find(({members}) => members[0].service === service)?.members ?? []
+
+/**
+ * Returns the other environments of a namespace's service: the earlier ones, nearest first, then
+ * the later.
+ */
+export function siblingsOf(namespaces, ns) {
+  const withOwn = new Map([[ns, {path: ns}], ...namespaces]) // it may not exist yet
+  const all = environmentsOf(withOwn.values(), splitName(ns)?.service ?? '').map(({path}) => path)
+  const own = all.indexOf(ns)
+  return [...all.slice(0, Math.max(own, 0)).reverse(), ...all.slice(own + 1)]
+}
 
 /** Reports whether a namespace matches a pattern, which may contain one wildcard. */
 export function matchesPattern(pattern, ns) {
@@ -61,3 +107,14 @@ export function matchesPattern(pattern, ns) {
 
 /** Returns the name of a key as an environment variable. */
 export const variableName = key => key.replace(/[^A-Za-z0-9]/gu, '_').toUpperCase().replace(/^\d/, '_$&')
+
+/** Returns the same text for the spellings of a key, such as server/port and SERVER_PORT. */
+export const spellingID = key => key.toUpperCase().replace(/[/.:-]/g, '_')
+
+/**
+ * Reports whether a lowercase word is part of any spelling of a key, as the server's search does.
+ */
+export function isSpelledIn(key, word) {
+  const withSlashes = text => text.replace(/[.:]/g, '/')
+  return withSlashes(key.toLowerCase()).includes(withSlashes(word)) || variableName(key).toLowerCase().includes(word)
+}

@@ -14,21 +14,26 @@ function drawNavigation() {
   const {me, route: {view, ns}, cluster} = state
   if (!me.role) return
   const section = ['cluster', 'access'].includes(view) || view === 'history' && !ns ? view : 'settings'
-  const link = (name, href, ...extra) => h('a', {href, 'aria-current': name.toLowerCase() === section && 'page'}, name, extra)
+  const link = (name, href, ...extra) =>
+    h('a', {href, 'aria-current': name.toLowerCase() === section && 'page'}, name, extra)
   const {tone, title} = assess()
   patch($('nav'), link('Settings', href()), link('History', viewHref('history')),
-    link('Cluster', viewHref('cluster'), cluster.nodes.length > 0 && h('i.dot', {class: tone, role: 'img', 'aria-label': title, title})),
+    link('Cluster', viewHref('cluster'),
+      cluster.nodes.length > 0 && h('i.dot', {class: tone, role: 'img', 'aria-label': title, title})),
     isUnrestrictedAdmin() && link('Access', viewHref('access')))
   $('who').hidden = false
   $('who').ariaLabel = `${me.actor} ${me.role}: account and help`
-  patch($('who'), h('span.avatar', {'data-initial': me.actor[0].toUpperCase()}), h('span.name', me.actor), ' ', h('span.muted', me.role))
+  patch($('who'), h('span.avatar', {'data-initial': me.actor[0].toUpperCase()}), h('span.name', me.actor), ' ',
+    h('span.muted', me.role))
 }
 
-const notice = (tone, text, ...actions) => h('div.notice', {class: tone, role: tone === 'danger' && 'alert'}, h('p.grow', text), actions)
+const notice = (tone, text, ...actions) =>
+  h('div.notice', {class: tone, role: tone === 'danger' && 'alert'}, h('p.grow', text), actions)
 
 function drawNotices() {
   const asksToStay = state.me.role && deviceStorage instanceof Storage && !deviceStorage.stays
-  patch($('notices'), state.health.status === 'not-ready' && outageNotice(), state.failedRollout && rolloutNotice(state.failedRollout), asksToStay && stayNotice())
+  patch($('notices'), state.health.status === 'not-ready' && outageNotice(),
+    state.failedRollout && rolloutNotice(state.failedRollout), asksToStay && stayNotice())
 }
 
 /** Asks once whether to store the API key on this device. */
@@ -45,11 +50,16 @@ function stayNotice() {
 function outageNotice() {
   const {health: {isSilent, stalenessMs, node, reason}, cluster: {nodes}} = state
   const down = nodes.filter(node => !isReachable(node)).map(({id}) => id)
-  const cause = isSilent || !down.length ? `${node || 'The node'}: ${reason}.` : `${down.join(' and ')} ${down.length > 1 ? 'are' : 'is'} unreachable.`
-  const age = !isSilent && stalenessMs > 0 ? `The data shown is up to ${duration(stalenessMs)} old.` : 'The data shown may be stale.'
+  const cause = isSilent || !down.length ? `${node || 'The node'}: ${reason}.`
+    : `${down.join(' and ')} ${down.length > 1 ? 'are' : 'is'} unreachable.`
+  const age = !isSilent && stalenessMs > 0 ? `The data shown is up to ${duration(stalenessMs)} old.`
+    : 'The data shown may be stale.'
   const alternatives = isSilent ? nodes.filter(other => other.id !== node && isReachable(other)) : []
-  return notice('danger', [h('b', quorum().isLost ? 'No quorum. ' : 'Not ready. '), `${cause} ${age} Saving is disabled until this is resolved.`],
-    alternatives.map(other => h('a.button.small', {href: `${originOf(other)}/${location.hash}`, target: '_blank', rel: 'opener'}, 'Open ' + other.id)))
+  const title = h('b', quorum().isLost ? 'No quorum. ' : 'Not ready. ')
+  const link = other =>
+    h('a.button.small', {href: `${originOf(other)}/${location.hash}`, target: '_blank', rel: 'opener'},
+      'Open ' + other.id)
+  return notice('danger', [title, `${cause} ${age} Saving is disabled until this is resolved.`], alternatives.map(link))
 }
 
 function rolloutNotice({ns, revision, reason, aftermath, undoneIn, undoError}) {
@@ -57,9 +67,12 @@ function rolloutNotice({ns, revision, reason, aftermath, undoneIn, undoError}) {
     state.failedRollout = null
     drawNotices()
   }
-  const outcome = undoneIn ? ['was undone in ', revisionLink(ns, undoneIn), '.'] : undoError ? `could not be undone: ${undoError}.` : 'has not been undone.'
-  return notice('danger', [h('b', 'Rollout failed, '), `${reason}. Revision `, revisionLink(ns, revision), ' ', outcome, ' ', aftermath],
-    !undoneIn && button('Undo…', () => { dismiss(); return undo({namespace: ns, revision, actor: state.me.actor}) }, {kind: 'small'}),
+  const outcome = undoneIn ? ['was undone in ', revisionLink(ns, undoneIn), '.']
+    : undoError ? `could not be undone: ${undoError}.` : 'has not been undone.'
+  return notice('danger',
+    [h('b', 'Rollout failed, '), `${reason}. Revision `, revisionLink(ns, revision), ' ', outcome, ' ', aftermath],
+    !undoneIn && button('Undo…', () => { dismiss(); return undo({namespace: ns, revision, actor: state.me.actor}) },
+      {kind: 'small'}),
     button('Dismiss', dismiss, {kind: 'small', 'aria-label': 'Dismiss notice'}))
 }
 
@@ -100,6 +113,7 @@ export function startShell() {
 
   // Sticky elements and the page's padding depend on the heights of these two.
   for (const id of ['top', 'dock']) {
-    new ResizeObserver(() => document.documentElement.style.setProperty(`--${id}-height`, $(id).offsetHeight + 'px')).observe($(id))
+    new ResizeObserver(() =>
+      document.documentElement.style.setProperty(`--${id}-height`, $(id).offsetHeight + 'px')).observe($(id))
   }
 }

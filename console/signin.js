@@ -6,7 +6,10 @@ import {state, tabStorage, deviceStorage, decode} from './state.js'
 import {mono} from './format.js'
 import {$, h, fill} from './dom.js'
 
-/** Extracts the API key from pasted text or a sign-in link, ignoring invisible characters and punctuation. */
+/**
+ * Extracts the API key from pasted text or a sign-in link, ignoring invisible characters and
+ * punctuation.
+ */
 export function extractKey(text) {
   const [, linked] = text.split('#key=')
   const key = (linked === undefined ? text : decode(linked).split('/ca=')[0]).replace(/[^ -~]/g, '').trim()
@@ -25,19 +28,23 @@ export function hideSignIn() {
   document.body.classList.remove('signed-out')
 }
 
-/** Shows the sign-in form with an optional error. onKey receives the API key that the user provides. */
+/**
+ * Shows the sign-in form with an optional error. onKey receives the API key that the user provides.
+ */
 export function showSignIn(error, onKey) {
   if (error && /^cm_[\w-]{0,42}$/.test(state.apiKey)) error += '. The key looks truncated, so copy it again in full'
   if ($('signin')) return $('signin-error') && fill($('signin-error'), error)
 
-  const input = h('input.mono', {type: 'password', autocomplete: 'current-password', required: true}), providers = h('div.stack')
+  const input = h('input.mono', {type: 'password', autocomplete: 'current-password', required: true})
+  const providers = h('div.stack')
   const onsubmit = event => {
     event.preventDefault()
     onKey(extractKey(input.value))
   }
   cover(h('form', {onsubmit}, h('img', {src: 'console/icon.svg', alt: ''}), h('h1', 'Sign in to Confman'), providers,
     field('API key', input), h('p.error', {id: 'signin-error', role: 'alert'}, error), submitButton('Sign in'),
-    h('p.hint', 'Ask your administrator for an API key. If you just started this server, the admin API key is in ', mono('data/node1/admin.key'), '.')))
+    h('p.hint', 'Ask your administrator for an API key. If you just started this server, the admin API key is in ',
+      mono('data/node1/admin.key'), '.')))
   input.focus()
   listProviders(providers)
   requestKeyFromOpener(onKey)
@@ -51,7 +58,9 @@ export async function signOut() {
   try {
     if (state.apiKey.startsWith('cm_login_')) await send({method: 'DELETE', path: '/login'}, quiet)
   } catch ({status, detail}) {
-    if (status !== 401) alert(`You are signed out of this browser, but the session may stay valid until it expires: ${detail}`)
+    if (status !== 401) {
+      alert(`You are signed out of this browser, but the session may stay valid until it expires: ${detail}`)
+    }
   }
   location.reload() // stops all authenticated requests
 }
@@ -62,13 +71,20 @@ async function listProviders(box) {
   fill(box, response?.body.issuers.map(name => button('Sign in with ' + name, () => startSSO(response.body.url, name))))
 }
 
-/** Redirects to an identity provider. Only the tab that holds the PKCE verifier can redeem the resulting code. */
+/**
+ * Redirects to an identity provider. Only the tab that holds the PKCE verifier can redeem the
+ * resulting code.
+ */
 async function startSSO(url, issuer) {
   const home = new URL(url + '/').href
-  if (home !== new URL('.', location).href) return location.assign(home) // the login returns there, and storage is per origin
+  // The login returns there, and storage is per origin.
+  if (home !== new URL('.', location.href).href) return location.assign(home)
   if (!crypto.subtle) throw problem({detail: 'SSO requires HTTPS'})
-  if (!(tabStorage instanceof Storage)) throw problem({detail: 'SSO requires browser storage. Allow it, or sign in with an API key'})
-  const base64url = bytes => btoa(String.fromCharCode(...new Uint8Array(bytes))).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
+  if (!(tabStorage instanceof Storage)) {
+    throw problem({detail: 'SSO requires browser storage. Allow it, or sign in with an API key'})
+  }
+  const base64url = bytes =>
+    btoa(String.fromCharCode(...new Uint8Array(bytes))).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
   const verifier = base64url(crypto.getRandomValues(new Uint8Array(32)))
   const challenge = base64url(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(verifier)))
   tabStorage.login = JSON.stringify({verifier, challenge, from: location.hash})
@@ -76,8 +92,9 @@ async function startSSO(url, issuer) {
 }
 
 /**
- * Completes an SSO login, removes its code from the URL, and returns {key, warning}. If this tab did
- * not start the login, either the CLI or a phishing link did, so it asks the user and returns null.
+ * Completes an SSO login, removes its code from the URL, and returns {key, warning}. If this tab
+ * did not start the login, either the CLI or a phishing link did, so it asks the user and returns
+ * null.
  */
 export async function finishSSO() {
   const {code, challenge, actor, until} = Object.fromEntries(new URLSearchParams(location.hash.split('?')[1]))
@@ -96,12 +113,14 @@ function confirmCLILogin(code, actor, until) {
   const end = until.toLocaleString('en-GB', isToday ? time : {day: 'numeric', month: 'short', ...time})
   const showCode = () => fill(form, h('h1', 'Paste this code in your terminal'), codeBlock(code, 'code'),
     h('p.hint', 'The code expires in a few minutes. You can close this page after pasting it.'))
-  const form = h('form', h('h1', `Authorize the CLI as ${actor} until ${end}?`), h('p', 'Continue only if you just ran ', mono('confman login'), '.'),
+  const form = h('form', h('h1', `Authorize the CLI as ${actor} until ${end}?`),
+    h('p', 'Continue only if you just ran ', mono('confman login'), '.'),
     button('Show code', showCode, {kind: 'primary'}), button('Cancel', () => location.reload()))
   cover(form)
 }
 
-export const originOf = ({address, apiPort}) => new URL(`${location.protocol}//${address.includes(':') ? `[${address}]` : address}:${apiPort}`).origin
+export const originOf = ({address, apiPort}) =>
+  new URL(`${location.protocol}//${address.includes(':') ? `[${address}]` : address}:${apiPort}`).origin
 
 // A tab opened on another node asks its opener for the API key, and accepts it only from a cluster
 // member. Nodes may run different versions, so this message must not change.
@@ -109,7 +128,9 @@ const keyRequest = 'Which API key?'
 const isMember = (nodes, origin) => nodes.some(node => originOf(node) === origin)
 
 addEventListener('message', ({source, origin, data}) => {
-  if (data === keyRequest && isMember(state.cluster.nodes, origin)) source.postMessage({apiKey: state.apiKey}, origin)
+  if (data === keyRequest && isMember(state.cluster.nodes, origin)) {
+    source.postMessage({apiKey: state.apiKey}, {targetOrigin: origin})
+  }
 })
 
 function requestKeyFromOpener(onKey) {

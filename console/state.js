@@ -14,12 +14,24 @@ import {matchesPattern} from './services.js'
  *
  * @typedef {object} Draft  An unsaved edit.
  * @property {string} value
- * @property {string} type
+ * @property {string} type   also of a secret
  * @property {?Entry} base   the entry that the edit started from
  * @property {boolean} [isSecret]
+ *
+ * @typedef {object} Access  What an API key or a user may do.
+ * @property {string} [actor]
+ * @property {string} [role]
+ * @property {?string[]} [namespaces]  null for all
+ * @property {string[]} [reads]
+ * @property {string[]} [through]      the API keys that an SSO user inherits from
+ * @property {Access[]} [grants]
  */
 
-/** Returns the named web storage, or a plain object if the browser denies access to it. */
+/**
+ * Returns the named web storage, or a plain object if the browser denies access to it.
+ * @param {'sessionStorage' | 'localStorage'} name
+ * @returns {Record<string, any>}
+ */
 function storage(name) {
   try {
     window[name].setItem('try', '')
@@ -34,14 +46,16 @@ export const hasSingleKeyShortcuts = () => deviceStorage.keys !== 'off'
 
 export const state = {
   apiKey: tabStorage.apiKey || deviceStorage.apiKey || '',
+  /** @type {Access} */
   me: {}, // GET /whoami
   health: {}, // GET /health/ready
   cluster: {nodes: []}, // GET /cluster
   reverts: [], // temporary changes that have not reverted yet
-  failedRollout: null,
+  failedRollout: null, // of a change that this tab saved
+  failures: new Map(), // the failed applications, by namespace
   namespaces: new Map(), // by name
   /** @type {Route} */
-  route: {view: '', ns: '', when: '', key: '', args: []},
+  route: {view: '', ns: '', when: '', key: '', args: [], hash: ''},
 }
 
 // Modules notify each other through these events:
@@ -49,6 +63,7 @@ export const state = {
 //   reset         events may have been missed, so everything must be reloaded
 //   namespaces    state.namespaces has changed
 //   reverts       state.reverts has changed
+//   failures      state.failures has changed
 //   status        the health of the cluster or of a rollout has been updated
 //   drafts        a draft has changed
 //   route         state.route has changed
@@ -59,12 +74,13 @@ export const emit = (name, detail) => bus.dispatchEvent(new CustomEvent(name, {d
 
 /** Calls listener on each of the space-separated events, until signal aborts. */
 export function on(names, listener, signal) {
-  for (const name of names.split(' ')) bus.addEventListener(name, ({detail}) => listener(detail), {signal})
+  const handle = event => listener(event.detail)
+  for (const name of names.split(' ')) bus.addEventListener(name, handle, {signal})
 }
 
 /** Returns the API key's grants, highest first. An older node reports only the highest. */
 const grants = () => state.me.grants || (state.me.role ? [state.me] : [])
-const covers = ({namespaces}, ns) => !namespaces || namespaces.some(pattern => matchesPattern(pattern, ns))
+const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
 export const canRead = ns => grants().some(grant => covers(grant, ns))
 export const canWrite = ns => grants().some(grant => grant.role === 'admin' && covers(grant, ns))
 export const isAdmin = () => state.me.role === 'admin'
@@ -78,9 +94,13 @@ export const drafts = new Map(JSON.parse(tabStorage.drafts || '[]'))
 export const getDraft = (ns, key) => drafts.get(ns + '/' + key)
 
 /** Stores a draft, or removes it if there is none. */
-export function setDraft(ns, key, draft) {
-  if (draft) drafts.set(ns + '/' + key, draft)
-  else if (!drafts.delete(ns + '/' + key)) return
+export const setDraft = (ns, key, draft) => setDrafts(ns, [[key, draft]])
+
+/** Like setDraft, for a list of [key, draft] pairs. */
+export function setDrafts(ns, pairs) {
+  const changed = pairs.filter(([key, draft]) =>
+    draft ? drafts.set(ns + '/' + key, draft) : drafts.delete(ns + '/' + key))
+  if (!changed.length) return
   try {
     tabStorage.drafts = JSON.stringify([...drafts].filter(([, {isSecret}]) => !isSecret))
   } catch {

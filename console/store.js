@@ -47,7 +47,8 @@ export async function connect() {
     const error = await streamEvents('', position, signal, receive).catch(error => error)
     await sleep(1000)
     // The position has been trimmed, or belongs to a cluster that was since wiped or restored.
-    const isLost = [400, 404, 410].includes(error?.status) || state.health.status === 'ready' && state.health.revision < revision
+    const isLost = [400, 404, 410].includes(error?.status) ||
+      state.health.status === 'ready' && state.health.revision < revision
     if (isLost && !signal.aborted) await resync().catch(ignoreOutage)
   }
 }
@@ -103,6 +104,17 @@ export const pollStatus = coalesce(async () => {
     await Promise.allSettled([loadCluster(), loadReverts()])
   }
   emit('status')
+})
+
+/** Polls the failed applications of all namespaces. Every node is asked, so this can be slow. */
+export const pollFailures = coalesce(async () => {
+  const response = await send({path: '/programs', query: {state: 'failed', limit: 10000, stale: true}}, quiet)
+    .catch(ignoreOutage)
+  if (!response) return
+  const failures = Map.groupBy(response.body.items, ({namespace}) => namespace)
+  if (JSON.stringify([...failures]) === JSON.stringify([...state.failures])) return
+  state.failures = failures
+  emit('failures')
 })
 
 /** The entries of a namespace, now or at a past revision. Current entries are updated live. */
@@ -179,7 +191,8 @@ export class EntryList {
   }
 
   #apply(events) {
-    const own = events.filter(event => event.namespace === this.#ref && isConfigEvent(event) && !event.redacted?.newValue)
+    const own = events.filter(event =>
+      event.namespace === this.#ref && isConfigEvent(event) && !event.redacted?.newValue)
     for (const {key, newValue: value, type, version, revision, timestamp: updatedAt, actor: updatedBy} of own) {
       if (!this.#isNewer(key, revision)) continue
       if (value === null || !this.entries.has(key)) this.#keys = null
@@ -198,7 +211,23 @@ export class EntryList {
 export const groupByRevision = events => [...Map.groupBy(events, ({revision}) => revision).values()]
   .map(events => ({...events[0], events: events.toSorted((a, b) => recipientsLast(a, b) || (a.key < b.key ? -1 : 1))}))
 
-/** Returns the number of events in a revision, even if only some are loaded. An ID is REVISION-INDEX. */
+/**
+ * Sets oldType on each event whose key's previous version is among events, newest first. The audit
+ * log records only the new type.
+ */
+export function addOldTypes(events) {
+  const newer = new Map()
+  for (const event of events.filter(isConfigEvent)) {
+    const name = `${event.namespace}/${event.key}`, next = newer.get(name)
+    if (next?.version === event.version + 1 && event.newValue !== null) next.oldType = event.type
+    newer.set(name, event)
+  }
+}
+
+/**
+ * Returns the number of events in a revision, even if only some are loaded. An ID is
+ * REVISION-INDEX.
+ */
 export const eventCount = ({events}) => events.reduce((n, {id}) => Math.max(n, 1 + Number(id.split('-')[1])), 0)
 
 /**

@@ -4,52 +4,90 @@ import {exportMenu} from './export.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
 import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
-import {breakable, markInvisible, mono} from './format.js'
-import {h, lazy} from './dom.js'
+import {breakable, count, markInvisible, mono} from './format.js'
+import {h, patch, lazy} from './dom.js'
 
 const {newSetting, deleteNamespace} = lazy('./actions.js')
 
 /** Renders a value, or its draft, for a table cell. The style sheet clips it to a few lines. */
-export function valuePreview({value, isSecret}) {
+export function valuePreview({value, isSecret = false}) {
   if (isSecret || isSealed(value)) return h('span.secret', icon('lock'), 'Secret')
   if (!value) return h('span.muted', '(empty)')
   const limit = 400, isWhole = value.length <= limit && !value.includes('\n')
-  return h('span.value', isWhole ? breakable(markInvisible(value)) : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
+  return h('span.value', isWhole ? breakable(markInvisible(value))
+    : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
 }
 
 export const unsavedBadge = () => badge('Unsaved', 'info')
 
-/** Makes a whole cell or row behave like the link inside it. */
-export function followLink(event) {
-  if (!event.target.closest('a, button, label') && getSelection().isCollapsed) event.currentTarget.querySelector('a[data-row]')?.click()
+/** Marks a namespace in which applications have failed. */
+export function failureBadge(ns) {
+  const failed = state.failures.get(ns)?.length
+  return failed && badge(`${failed} failed`, 'danger')
 }
 
-/** Marks the link to the setting that is open in the side panel. Call the result after each redraw. */
+/** Creates a live notice for each of some namespaces in which applications have failed. */
+export function failureNotices(namespaces, signal) {
+  const box = h('div.stack', {id: 'failures', role: 'status'})
+  const notice = ns => {
+    const failed = state.failures.get(ns), [{name, reason}] = failed
+    return h('div.callout.danger.row', icon('alert'),
+      h('span.grow', h('b', `${count(failed.length, 'application')} failed in ${ns}. `), name, reason && ': ' + reason),
+      linkButton('Details', viewHref('applications', ns),
+        {kind: 'small', 'aria-label': 'Details of the applications in ' + ns}))
+  }
+  const draw = () => patch(box, namespaces.filter(ns => state.failures.has(ns)).map(notice))
+  on('failures', draw, signal)
+  draw()
+  return box
+}
+
+/** Makes a whole cell or row behave like the link inside it. */
+export function followLink(event) {
+  if (!event.target.closest('a, button, label') && getSelection().isCollapsed) {
+    event.currentTarget.querySelector('a[data-row]')?.click()
+  }
+}
+
+/**
+ * Marks the link to the setting that is open in the side panel. Call the result after each redraw.
+ */
 export function trackOpenSetting(table, signal) {
   const mark = () => {
     table.querySelector('[aria-current]')?.removeAttribute('aria-current')
-    if (state.route.key) table.querySelector(`a[href="${CSS.escape(state.route.hash)}"]`)?.setAttribute('aria-current', 'true')
+    if (state.route.key) {
+      table.querySelector(`a[href="${CSS.escape(state.route.hash)}"]`)?.setAttribute('aria-current', 'true')
+    }
   }
   on('route', mark, signal)
   return mark
 }
 
-export const noAccess = ns => ({title: ns, content: emptyState('lock', ['You do not have access to namespace ', mono(ns)], linkButton('Back', href()))})
+export const noAccess = ns => ({
+  title: ns,
+  content: emptyState('lock', ['You do not have access to namespace ', mono(ns)], linkButton('Back', href())),
+})
 
-/** Renders the links between a service's matrix and its environments. current is a namespace or ''. */
+/**
+ * Renders the links between a service's matrix and its environments. current is a namespace or ''.
+ */
 export function environmentTabs(service, current, hrefOf = href) {
   const members = environmentsOf(state.namespaces.values(), service)
   if (members.length < 2) return null
-  const tab = (label, href, isCurrent, tone) => linkButton(label, href, {'aria-current': isCurrent && 'page', kind: tone})
+  const tab = (label, href, isCurrent, tone) =>
+    linkButton(label, href, {'aria-current': isCurrent && 'page', kind: tone})
   return h('nav.segmented', {'aria-label': 'Environments'},
     tab([icon('grid'), 'All'], viewHref('service', service), !current),
-    members.map(({path, environment}) => tab(environment, hrefOf(path), path === current, isProduction(path) && 'production')))
+    members.map(({path, environment}) =>
+      tab(environment, hrefOf(path), path === current, isProduction(path) && 'production')))
 }
 
-/** Renders the header of a namespace's pages, with tabs for its settings and its history. */
+const otherTabs = {history: 'History', applications: 'Applications', sharing: 'Sharing'}
+
+/** Renders the header of a namespace's pages, with a tab for each. */
 export function namespaceHeader(route) {
   const {ns, when, view} = route, record = state.namespaces.get(ns), service = splitName(ns)?.service
-  const isEditable = !when && canWrite(ns), hrefOf = view === 'history' ? ns => viewHref('history', ns) : href
+  const isEditable = !when && canWrite(ns), hrefOf = view === 'namespace' ? href : ns => viewHref(view, ns)
   const environments = service && environmentTabs(service, ns, hrefOf)
   const tab = (label, href, isCurrent) => h('a', {href, 'aria-current': isCurrent && 'page'}, label)
   return [
@@ -57,7 +95,8 @@ export function namespaceHeader(route) {
       crumbs: [['Settings', href()], ...environments ? [[service, viewHref('service', service)]] : []],
       title: ns,
       badges: [productionBadge(ns), record?.rulesFor && badge('Rules for ' + record.rulesFor.join(', '))],
-      description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner].filter(Boolean).join(' · '),
+      description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner]
+        .filter(Boolean).join(' · '),
       actions: [
         isEditable && linkButton('Import', viewHref('import', ns)),
         (record || when) && exportMenu(refOf(route)),
@@ -67,7 +106,8 @@ export function namespaceHeader(route) {
       ],
     }),
     h('div.tab-bar', h('nav.tabs', {'aria-label': 'Namespace'},
-      tab('Settings', href(refOf(route)), view === 'namespace'), tab('History', viewHref('history', ns), view === 'history')), environments),
+      tab('Settings', href(refOf(route)), view === 'namespace'),
+      Object.entries(otherTabs).map(([name, label]) => tab(label, viewHref(name, ns), view === name))), environments),
   ]
 }
 

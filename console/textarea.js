@@ -3,8 +3,8 @@ import {h} from './dom.js'
 
 const partSize = 65536 // characters in the text area; many more make typing slow
 
-// largeTextArea returns an editor for a value of any size. It shows a large value one part at a time, but
-// searches all of it.
+// largeTextArea returns an editor for a value of any size. It shows a large value one part at a
+// time, but searches all of it.
 export function largeTextArea(value, oninput) {
   let before = '', after = ''
   const field = h('textarea', {spellcheck: 'false', autocapitalize: 'off', 'aria-label': 'Value', oninput})
@@ -18,11 +18,14 @@ export function largeTextArea(value, oninput) {
     after = text.slice(end)
     parts.hidden = text.length <= partSize
     field.classList.toggle('large', !parts.hidden)
-    place.textContent = `${Math.round(100 * start / text.length)} to ${Math.round(100 * end / text.length)}% of the value`
+    const percent = offset => Math.round(100 * offset / text.length)
+    place.textContent = `${percent(start)} to ${percent(end)}% of the value`
   }
   const find = event => {
     event.preventDefault()
-    const text = whole(), next = text.indexOf(query.value, before.length + field.selectionEnd), found = next < 0 ? text.indexOf(query.value) : next
+    event.stopPropagation() // the editor may be inside the form of a dialog
+    const text = whole(), next = text.indexOf(query.value, before.length + field.selectionEnd)
+    const found = next < 0 ? text.indexOf(query.value) : next
     if (found < 0) return place.textContent = 'Not found'
     if (found < before.length || found + query.value.length > text.length - after.length) show(found - partSize / 2)
     const start = found - before.length, line = field.scrollHeight / lineCount(field.value)
@@ -30,9 +33,12 @@ export function largeTextArea(value, oninput) {
     field.setSelectionRange(start, start + query.value.length)
     field.scrollTop = line * lineCount(field.value.slice(0, start)) - field.clientHeight / 2
   }
-  const query = h('input', {type: 'search', placeholder: 'Find in value', 'aria-label': 'Find in value', required: true})
+  const query = h('input', {
+    type: 'search', placeholder: 'Find in value', 'aria-label': 'Find in value', required: true,
+  })
   const parts = h('form.row', {onsubmit: find}, query, h('button.button', 'Find next'),
-    button('Previous part', () => show(before.length - partSize)), button('Next part', () => after && show(before.length + field.value.length)), place)
+    button('Previous part', () => show(before.length - partSize)),
+    button('Next part', () => after && show(before.length + field.value.length)), place)
 
   show(0, value.replace(/\r\n?/g, '\n')) // normalize as a text area does
   return {element: [field, parts], field, get value() { return whole() }, set value(text) { show(0, text) }}

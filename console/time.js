@@ -1,8 +1,8 @@
 // Parsing of times and durations. cli_time.go implements the same rules for the CLI, and
 // testdata/moments.txt tests both.
 
-// parseTime parses a revision or a past time: 1h, yesterday, friday 9:00, 19.12.2026. It returns the
-// API's form of it, '' for now, or null for invalid input.
+// parseTime parses a revision or a past time: 1h, yesterday, friday 9:00, 19.12.2026. It returns
+// the API's form of it, '' for now, or null for invalid input.
 export function parseTime(text, now = new Date()) {
   text = normalize(text).replace(/^@/, '')
   if (!text || text === 'now') return ''
@@ -21,12 +21,15 @@ export function secondsUntil(text, written, now = new Date()) {
   const seconds = parseDuration(text)
   if (seconds >= 0) return seconds || NaN
   const end = parseDate(text.replace(/^next /, ''), written, 1)
-  return end > written ? Math.max(1, Math.ceil((end - now) / 1000)) : NaN
+  return end > written ? Math.max(1, Math.ceil((+end - +now) / 1000)) : NaN
 }
 
 const normalize = text => text.trim().replace(/\s+/g, ' ').toLowerCase()
 
-const units = {s: 1, sec: 1, second: 1, m: 60, min: 60, minute: 60, h: 3600, hr: 3600, hour: 3600, d: 86400, day: 86400, w: 604800, week: 604800}
+const units = {
+  s: 1, sec: 1, second: 1, m: 60, min: 60, minute: 60, h: 3600, hr: 3600, hour: 3600, d: 86400, day: 86400,
+  w: 604800, week: 604800,
+}
 
 // parseDuration parses a duration into seconds: 30m, 1h30m, 1.5 hours, 2 weeks.
 function parseDuration(text) {
@@ -35,7 +38,8 @@ function parseDuration(text) {
   while (part.lastIndex < text.length) {
     const [, number, unit] = part.exec(text) || []
     if (!number) return NaN
-    sum += number.replace(',', '.') * (units[unit] || unit.length > 2 && units[unit.replace(/s$/, '')] || NaN) // "ms" is not a plural of "m"
+    // "ms" is not a plural of "m".
+    sum += Number(number.replace(',', '.')) * (units[unit] || unit.length > 2 && units[unit.replace(/s$/, '')] || NaN)
   }
   return sum <= 100 * 366 * 86400 ? Math.round(sum) : NaN
 }
@@ -44,27 +48,31 @@ function parseDuration(text) {
 // nearest match in the past (direction -1) or future (1). A day alone means midnight. It returns
 // null for invalid input.
 function parseDate(text, now, direction) {
-  const [, utcDay, utcTime, zone] = /^(\d{4}-\d\d-\d\d)[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[-+]\d\d:\d\d)$/.exec(text) || []
+  const zoned = /^(\d{4}-\d\d-\d\d)[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[-+]\d\d:\d\d)$/
+  const [, utcDay, utcTime, zone] = zoned.exec(text) || []
   if (zone) return new Date(`${utcDay}T${utcTime}${zone.toUpperCase()}`)
 
   const [, day, hours, minutes, seconds] = /^(.*?)(?:(?:^| |t)([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?)?$/.exec(text)
-  const at = (year, month, date) => new Date(year, month, date, hours || 0, minutes || 0, seconds || 0)
+  const at = (year, month, date) => new Date(year, month, date, +hours || 0, +minutes || 0, +seconds || 0)
   const on = days => at(now.getFullYear(), now.getMonth(), now.getDate() + days)
   const isPassed = date => (date - now) * direction <= 0
   if (!day) return !hours ? null : on(isPassed(on(0)) ? direction : 0)
 
   const named = {yesterday: -1, today: 0, tomorrow: 1}[day]
   if (named !== undefined) return on(named)
-  const weekday = day.length < 3 ? -1 : ['sunday', 'monday', 'tuesday', 'wednesday', 'thursday', 'friday', 'saturday'].findIndex(name => name.startsWith(day))
+  const weekday = day.length < 3 ? -1 : ['sunday', 'monday', 'tuesday', 'wednesday', 'thursday', 'friday', 'saturday']
+    .findIndex(name => name.startsWith(day))
   if (weekday >= 0) {
     let days = hours && direction > 0 && !isPassed(on(0)) ? 0 : direction // today may match
     while (on(days).getDay() !== weekday) days += direction
     return on(days)
   }
 
-  const [, d, m, y] = /^(\d\d?)\.(\d\d?)\.(\d{4})?$/.exec(day) || [], [, year = y, month = m, date = d] = /^(\d{4})-(\d\d)-(\d\d)$/.exec(day) || []
-  const inYear = (year, later = 0) => at(year, month - 1, Number(date) + later)
+  const [, d, m, y] = /^(\d\d?)\.(\d\d?)\.(\d{4})?$/.exec(day) || []
+  const [, year = y, month = m, date = d] = /^(\d{4})-(\d\d)-(\d\d)$/.exec(day) || []
+  const inYear = (year, later = 0) => at(year, +month - 1, Number(date) + later)
   const isOver = isPassed(inYear(now.getFullYear(), !hours && direction > 0 ? 1 : 0)) // today has not passed yet
   const nearest = inYear(year || now.getFullYear() + (isOver ? direction : 0))
-  return nearest.getMonth() === month - 1 && nearest.getDate() === Number(date) ? nearest : null // reject dates such as February 31
+  // Reject dates such as February 31.
+  return nearest.getMonth() === +month - 1 && nearest.getDate() === Number(date) ? nearest : null
 }

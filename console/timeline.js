@@ -14,11 +14,16 @@ const maxTicks = 60
 /** Loads the revisions around one revision, or the latest, oldest first. */
 async function loadRevisions(ns, around, signal) {
   const read = async until => {
-    const response = await get('/audit/' + ns, {limit: 400, each: 1, until}, {signal, quiet: true}).catch(ifMissing(null))
-    return {revisions: groupByRevision(response?.body.items ?? []).reverse(), hasOlder: response?.body.pagination.hasMore}
+    const response = await get('/audit/' + ns, {limit: 400, each: 1, until}, {signal, quiet: true})
+      .catch(ifMissing(null))
+    return {
+      revisions: groupByRevision(response?.body.items ?? []).reverse(), hasOlder: response?.body.pagination.hasMore,
+    }
   }
   const latest = await read()
-  if (around === null || !latest.hasOlder || latest.revisions[1]?.revision < around) return {...latest, reachesNow: true}
+  if (around === null || !latest.hasOlder || latest.revisions[1]?.revision < around) {
+    return {...latest, reachesNow: true}
+  }
 
   // Only the stream lists events oldest first.
   const later = [], enough = new AbortController()
@@ -27,13 +32,17 @@ async function loadRevisions(ns, around, signal) {
     if (later.length >= 100 || later.at(-1)?.revision >= latest.revisions.at(-1).revision) enough.abort()
   }
   const done = AbortSignal.any([signal, enough.signal, AbortSignal.timeout(3000)])
-  const [earlier] = await Promise.all([read(String(around)), streamEvents(ns, {since: around}, done, collect).catch(() => {})])
+  const [earlier] = await Promise.all([
+    read(String(around)), streamEvents(ns, {since: around}, done, collect).catch(() => {}),
+  ])
   return {revisions: [...earlier.revisions, ...groupByRevision(later)], reachesNow: false}
 }
 
 function describeRevision(change) {
-  const {revision, actor, comment, timestamp, events: [first]} = change, date = new Date(timestamp), size = eventCount(change)
-  const what = size > 1 ? `changed ${count(size, 'setting')}` : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
+  const {revision, actor, comment, timestamp, events: [first]} = change, date = new Date(timestamp)
+  const size = eventCount(change)
+  const what = size > 1 ? `changed ${count(size, 'setting')}`
+    : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
   return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${actor} ${what}${comment && ` (${comment})`}`
 }
 
@@ -52,7 +61,9 @@ function asOfField(ns, initial) {
     check()
     input.blur()
   }
-  const input = h('input.mono', {id: 'as-of', value: initial, placeholder: 'now', list: 'times', autocomplete: 'off', oninput: check, onkeydown})
+  const input = h('input.mono', {
+    id: 'as-of', value: initial, placeholder: 'now', list: 'times', autocomplete: 'off', oninput: check, onkeydown,
+  })
   const onsubmit = event => {
     event.preventDefault()
     const when = parseTime(input.value)
@@ -67,20 +78,25 @@ function asOfField(ns, initial) {
  */
 export function timeline(ns, revision, signal) {
   const {form, error} = asOfField(ns, revision === null ? '' : '@' + revision)
-  const bars = h('div.timeline-bars', {'aria-hidden': 'true'}), axis = h('div.timeline-axis'), caption = h('p.timeline-caption')
-  const earlier = button('Earlier', null, {id: 'earlier', disabled: true}), later = button('Later', null, {id: 'later', disabled: true})
+  const bars = h('div.timeline-bars', {'aria-hidden': 'true'}), axis = h('div.timeline-axis')
+  const caption = h('p.timeline-caption')
+  const earlier = button('Earlier', null, {id: 'earlier', disabled: true})
+  const later = button('Later', null, {id: 'later', disabled: true})
 
   const ready = loadLive(signal, event => event.namespace === ns, async () => {
     const {revisions, reachesNow} = await loadRevisions(ns, revision, signal)
-    const current = revision === null ? revisions.length - 1 : revisions.findLastIndex(change => change.revision <= revision)
-    const visit = i => go(href(reachesNow && i === revisions.length - 1 ? ns : `${ns}@${revisions[i].revision}`, state.route.key))
+    const current = revision === null ? revisions.length - 1
+      : revisions.findLastIndex(change => change.revision <= revision)
+    const visit = i =>
+      go(href(reachesNow && i === revisions.length - 1 ? ns : `${ns}@${revisions[i].revision}`, state.route.key))
     const describe = i => fill(caption, revisions[i] ? describeRevision(revisions[i]) : 'No changes before this time.')
-    const start = Math.max(0, Math.min(revisions.length - maxTicks, current - maxTicks / 2)), shown = revisions.slice(start, start + maxTicks)
+    const start = Math.max(0, Math.min(revisions.length - maxTicks, current - maxTicks / 2))
+    const shown = revisions.slice(start, start + maxTicks)
 
     fill(bars, shown.map((change, offset) => {
       const i = start + offset, tone = i === current ? 'current' : i > current && 'later'
       const bar = h('i', {class: tone, onclick: () => visit(i), onpointerenter: () => describe(i)})
-      bar.style.setProperty('--size', Math.min(1, 0.3 + Math.log2(eventCount(change)) / 7))
+      bar.style.setProperty('--size', String(Math.min(1, 0.3 + Math.log2(eventCount(change)) / 7)))
       return bar
     }))
     bars.onpointerleave = () => describe(current)
@@ -94,6 +110,7 @@ export function timeline(ns, revision, signal) {
     Object.assign(later, {disabled: current >= revisions.length - 1, onclick: () => visit(current + 1)})
   })
   const element = h('section.card.timeline', {'aria-label': 'Timeline'},
-    h('div.row', h('div.grow', h('h2', 'Timeline'), caption), form, h('div.segmented', earlier, later)), error, bars, axis)
+    h('div.row', h('div.grow', h('h2', 'Timeline'), caption), form, h('div.segmented', earlier, later)),
+    error, bars, axis)
   return {element, ready}
 }

@@ -1,0 +1,152 @@
+// Promotes settings from one environment to another. The user adjusts each value, and the result
+// becomes drafts in the target.
+
+import {valuePreview} from './tables.js'
+import {textControl, isPlainEnter} from './editor.js'
+import {reviewDrafts, showRejection, suggestComment} from './drafts.js'
+import {describeSecret, copyCommand} from './secrets.js'
+import {typeError} from './rules.js'
+import {getEntries} from './api.js'
+import {button, badge, callout, secretTools, openDialog, closeDialog, cancelButton, submitButton,
+  showError} from './components.js'
+import {state, getDraft, setDrafts} from './state.js'
+import {isSealed, typeOf, isProduction, spellingID} from './services.js'
+import {count, keyName, mono, typeName} from './format.js'
+import {h, fill} from './dom.js'
+
+const pageSize = 100
+
+/** @typedef {import('./state.js').Draft & {key: string, sourceKey: string}} Promotion */
+
+/**
+ * Returns a draft for each source entry that would change the target. It uses the target's spelling
+ * of the key. If either side is a secret, the draft is an empty secret.
+ * @returns {Promotion[]}
+ */
+function planPromotion(sources, targets, to) {
+  const bySpelling = Map.groupBy(targets, ({key}) => spellingID(key))
+  const sourceKeys = new Set(sources.map(({key}) => key))
+  const taken = new Set()
+  return sources.flatMap(source => {
+    const spellings = bySpelling.get(spellingID(source.key)) ?? []
+    const base = spellings.find(({key}) => key === source.key) ??
+      spellings.find(({key}) => !sourceKeys.has(key) && !taken.has(key)) ?? null
+    const key = base?.key ?? source.key, draft = getDraft(to, key), common = {key, sourceKey: source.key, base}
+    taken.add(key)
+    if (draft) return {...common, ...draft} // the user's own edit comes first
+    if (isSealed(source.value) || isSealed(base?.value)) {
+      return {...common, value: '', type: typeOf(isSealed(base?.value) ? base : source), isSecret: true}
+    }
+    return source.value === base?.value && source.type === base.type ? []
+      : {...common, value: source.value, type: source.type}
+  })
+}
+
+/** @param {Promotion} promotion */
+const isChange = ({value, type, base, isSecret}) => isSecret ? !!value : value !== base?.value || type !== base.type
+
+/**
+ * Renders the field of one promotion, and updates that as the user types.
+ * @param {Promotion} promotion
+ */
+function promotionField(promotion, to) {
+  const {key, base, isSecret} = promotion, note = h('p.hint', {role: 'status'}), box = h('div.stack'), types = h('span')
+  const control = textControl(promotion.value, false, update)
+  const input = /** @type {HTMLTextAreaElement} */ (control.input)
+  input.ariaLabel = 'Value of ' + key
+  input.toggleAttribute('data-secret', !!isSecret)
+  input.placeholder = !isSecret ? '' : base ? 'Leave empty to keep the current value' : 'Leave empty to skip'
+  input.onkeydown = event => { // a stray newline would corrupt a one-line value
+    if (!isPlainEnter(event) || control.value.includes('\n')) return
+    event.preventDefault()
+    if (!event.repeat) input.form.requestSubmit()
+  }
+
+  function update() {
+    promotion.value = control.value
+    const {value, type} = promotion, error = isChange(promotion) ? typeError(promotion) : ''
+    input.setCustomValidity(error)
+    note.classList.toggle('error', !!error)
+    fill(note, error || isSecret && value && describeSecret(value))
+    fill(types, base && typeOf(base) !== type ? badge(`${typeName(typeOf(base))} → ${typeName(type)}`, 'warning')
+      : type !== 'string' && badge(typeName(type)))
+  }
+  function generate(value) {
+    control.value = value
+    promotion.type = 'string'
+    update()
+  }
+  update()
+  fill(box, control.element)
+  return h('div.promotion',
+    h('div.row', h('span.key', keyName(key)),
+      promotion.sourceKey !== key && h('span.hint', 'from ', mono(promotion.sourceKey)), isSecret && badge('Secret'),
+      types, h('span.grow'),
+      isSecret && secretTools(box, generate, key)),
+    box, note,
+    h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Missing in ${to}`))
+}
+
+/** Renders the first fields, and a button that shows the next ones. */
+function promotionFields(promotions, to) {
+  const rest = promotions.slice(pageSize)
+  const fields = promotions.slice(0, pageSize).map(promotion => promotionField(promotion, to))
+  const more = button(`Show more (${count(rest.length, 'setting')} left)`,
+    () => more.replaceWith(...promotionFields(rest, to)))
+  return rest.length ? [...fields, more] : fields
+}
+
+const keysNote = (tone, text, keys) => keys.length > 0 &&
+  callout(tone, text, mono(keys.slice(0, 10).join(', ')), keys.length > 10 && ` and ${keys.length - 10} more`)
+
+/**
+ * Opens the dialog that promotes keys. It never deletes. onDrafted is called once the drafts exist.
+ */
+export async function promote(from, to, keys, onDrafted) {
+  const {route} = state, [all, targets] = await Promise.all([getEntries(from), getEntries(to)])
+  if (route !== state.route) return // the user has navigated away
+  const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
+  const present = new Set(sources.map(({key}) => key))
+  const promotions = planPromotion(sources, targets, to), title = ['Promote from ', mono(from), ' to ', mono(to)]
+  const notes = [
+    keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
+      keys.filter(key => getDraft(from, key))),
+    keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),
+  ]
+  if (!promotions.length) {
+    return openDialog({
+      title, ns: to, body: [h('p', 'The values are already the same.'), notes], actions: submitButton('Close'),
+    })
+  }
+
+  function keep() {
+    if (!form.reportValidity()) return false
+    setDrafts(to, promotions.map(promotion => {
+      const {key, value, type, base, isSecret} = promotion
+      return [key, isChange(promotion) && {value, type, base, isSecret}]
+    }))
+    if (promotions.some(isChange)) suggestComment(to, 'Promote from ' + from)
+    closeDialog()
+    onDrafted()
+    return true
+  }
+  const secrets = sources.filter(({value}) => isSealed(value)).map(({key}) => key)
+  const fields = promotionFields(promotions, to)
+  fields[0].querySelector('textarea').dataset.autofocus = ''
+  const form = openDialog({
+    title, ns: to, isWide: true,
+    body: [
+      h('p.muted', 'Adjust each value for ', mono(to), '. You review them before they are saved as one revision.'),
+      notes, fields,
+      secrets.length > 0 && !isProduction(from) && [ // a production secret should stay there
+        h('p.hint', 'The web UI cannot read secrets. To use the same values instead, run this command.'),
+        copyCommand(from, to, secrets),
+      ],
+    ],
+    actions: [cancelButton(), button('Keep as draft', keep), submitButton('Review')],
+    onSubmit() {
+      if (!promotions.some(isChange)) return showError('Nothing to promote. Enter or change a value.')
+      return keep() && reviewDrafts(to).catch(error => showRejection(to, error))
+    },
+  })
+}
