@@ -409,6 +409,7 @@ type rollout struct {
 	ignoredNodes []string         // those that no longer count; see ignoreDeadNodes
 
 	broken []runningProgram // those of failed that were healthy before the change
+	ailing []runningProgram // those of failed that had failed before it too
 	lost   []runningProgram // those of gone that were healthy, and whose command has no instance left
 }
 
@@ -427,6 +428,8 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 			r.failed = append(r.failed, p)
 			if i := slices.IndexFunc(before, p.sameRun); i >= 0 && before[i].State != stateFailed {
 				r.broken = append(r.broken, p)
+			} else if i >= 0 {
+				r.ailing = append(r.ailing, p)
 			}
 		case p.State == stateWaiting:
 			r.waiting = append(r.waiting, p)
@@ -499,7 +502,8 @@ func (r rollout) progress() string {
 // there are none.
 func (r rollout) failure() string {
 	if r.failed != nil { // the wait ended early, so the other programs prove nothing
-		return strings.Join(formatProgramStates(r.failed, " "), ", ")
+		states := strings.Join(formatProgramStates(r.failed, " "), ", ")
+		return strings.Join(append(labelPrograms("already failing before the change", r.ailing), states), "; ")
 	}
 	reasons := append(labelPrograms("gone", r.gone), labelPrograms("pending", r.pending)...)
 	queued := slices.DeleteFunc(slices.Clone(r.pending), func(p runningProgram) bool { return p.State != stateWaiting || p.Reason == "" })
@@ -511,7 +515,11 @@ func (r rollout) failure() string {
 		return ""
 	}
 	reasons = append(reasons, formatProgramStates(r.waiting, " is ")...)
-	return r.progress() + "; " + strings.Join(reasons, "; ")
+	progress := r.progress()
+	if r.pending != nil || len(r.unreadNodes) > 0 {
+		progress = "-wait expired with " + progress
+	}
+	return progress + "; " + strings.Join(reasons, "; ")
 }
 
 // success describes a rollout that has not failed.

@@ -52,3 +52,20 @@ func TestRolloutTally(t *testing.T) {
 		}
 	}
 }
+
+// TestRolloutFailure checks that a failure is not blamed on the change alone if it has another cause.
+func TestRolloutFailure(t *testing.T) {
+	t.Parallel()
+	for _, test := range [][3]string{
+		{"a:running:1", "a:failed:1/2", "a failed"},
+		{"", "a:failed:1/2", "a failed"},
+		{"a:failed:0/1", "a:failed:0/2", "already failing before the change: a; a failed"},
+		{"a:running:1", "a:starting:2", "-wait expired with 0 of 1 programs up to date; pending: a"},
+		{"a:running:1", "", "0 of 1 programs up to date; gone: a"},
+	} {
+		before, after, want := parseListing(test[0]).programs[0], parseListing(test[1]).programs[0], test[2]
+		if got := newRollout(after, before, 2).failure(); got != want {
+			t.Errorf("%q, then %q: got %q, want %q", test[0], test[1], got, want)
+		}
+	}
+}
