@@ -231,7 +231,8 @@ func (p *plan) resolveRecipients() {
 
 // resolveOmitted deletes the keys that the file omits, and names those that it keeps instead.
 func (p *plan) resolveOmitted(keys keySet) {
-	var secrets, shadowed []string
+	var secrets, shadowed, rules []string
+	hasRules := p.ns == namesNamespace && slices.ContainsFunc(slices.Collect(maps.Keys(p.existing)), isSharingRule)
 	for _, key := range slices.Sorted(maps.Keys(p.existing)) {
 		if _, isListed := p.desired[key]; isListed {
 			continue
@@ -242,6 +243,8 @@ func (p *plan) resolveOmitted(keys keySet) {
 		switch {
 		case isEncrypted(p.existing[key].Value):
 			secrets = append(secrets, key)
+		case hasRules && decidesRecipients(key):
+			rules = append(rules, key)
 		case p.format == formatEnv && visible != key && (isVisibleListed || isEncrypted(p.existing[visible].Value)):
 			shadowed = append(shadowed, key)
 			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %[1]s"`, key, visible, p.ns)
@@ -253,7 +256,10 @@ func (p *plan) resolveOmitted(keys keySet) {
 		p.notef(`secrets that are not listed are kept: %s; list each as %s, or run "confman rm %s %s"`,
 			strings.Join(secrets, ", "), redactedValue, p.ns, secrets[0])
 	}
-	for _, key := range slices.Concat(secrets, shadowed) {
+	if rules != nil {
+		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
+	}
+	for _, key := range slices.Concat(secrets, shadowed, rules) {
 		p.desired[key] = p.existing[key]
 	}
 }

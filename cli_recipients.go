@@ -249,6 +249,9 @@ func canDecrypt(secret string) bool {
 
 // warnSetRecipients is warnNewRecipients for the plaintexts of a file.
 func (c *cli) warnSetRecipients(ctx context.Context, to recipientSet, file encryptedFile, plaintexts map[string]string) error {
+	if to.isManaged {
+		return nil
+	}
 	keys := to.publicKeys()
 	if list, ok := file.values[recipientsKey]; ok { // warnRecipientChange reports what the file adds
 		keys = withoutStrings(keys, withoutStrings(splitRecipients(list), splitRecipients(file.existing[recipientsKey])))
@@ -301,15 +304,15 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	if err != nil {
 		return err
 	}
-	current, err := c.storedList(ctx, reference{ns: w.ns}, recipientsKey)
+	recipients, err := c.loadRecipientList(ctx, w.ns)
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(changes, isRecipientList); i >= 0 && changes[i].To != nil {
+	current := recipients.publicKeys()
+	if recipients.Managed {
+		lists = slices.DeleteFunc(lists, isRecipientList)
+	} else if i := slices.IndexFunc(changes, isRecipientList); i >= 0 && changes[i].To != nil {
 		current = splitRecipients(changes[i].To.Value)
-	}
-	if current == nil {
-		current = r.book.publicKeys(alwaysRecipient)
 	}
 	current = append(current, r.own...)
 	for _, d := range lists {
@@ -394,10 +397,15 @@ type secretNamespace struct {
 	data    namespaceData
 	list    []string       // empty if there is no AGE_RECIPIENTS
 	secrets []storedSecret // sorted by key
+	sharing recipientList
 }
 
-// newSecretNamespace selects the secrets and the recipient list from the content of a namespace.
-func newSecretNamespace(ns string, data namespaceData) secretNamespace {
+// readSecrets reads the secrets and the recipients of a namespace, which need not exist.
+func (c *cli) readSecrets(ctx context.Context, ns string) (secretNamespace, error) {
+	data, err := c.readForUpdate(ctx, ns)
+	if err != nil {
+		return secretNamespace{}, err
+	}
 	n := secretNamespace{name: ns, data: data}
 	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
 		switch e := data.entries[key]; {
@@ -407,6 +415,13 @@ func newSecretNamespace(ns string, data namespaceData) secretNamespace {
 			n.secrets = append(n.secrets, storedSecret{e, readLabel(e.Value)})
 		}
 	}
+	n.sharing, err = c.loadRecipientList(ctx, ns)
+	return n, err
+}
+
+// without returns the namespace without some of its secrets.
+func (n secretNamespace) without(omit func(storedSecret) bool) secretNamespace {
+	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), omit)
 	return n
 }
 
@@ -418,11 +433,11 @@ func (c *cli) findSecrets(ctx context.Context, pattern string) (found []secretNa
 		return nil, err
 	}
 	for _, ns := range names {
-		data, err := c.readForUpdate(ctx, ns)
+		n, err := c.readSecrets(ctx, ns)
 		if err != nil {
 			return nil, err
 		}
-		if n := newSecretNamespace(ns, data); len(n.list)+len(n.secrets) > 0 {
+		if len(n.list)+len(n.secrets) > 0 {
 			found = append(found, n)
 		}
 	}
@@ -434,9 +449,12 @@ func (c *cli) findSecrets(ctx context.Context, pattern string) (found []secretNa
 func (c *cli) secretCandidates(ctx context.Context, pattern string) (names []string, err error) {
 	if pattern != "*" {
 		prefix, _, _ := strings.Cut(pattern, "*")
+		if strings.Contains(pattern, ",") {
+			prefix = ""
+		}
 		all, err := c.listNamespaces(ctx, prefix, linearizable)
 		for _, n := range all {
-			if matchWildcard(pattern, n.Path) {
+			if splitPatterns(pattern).match(n.Path) {
 				names = append(names, n.Path)
 			}
 		}
@@ -456,19 +474,29 @@ func (c *cli) secretCandidates(ctx context.Context, pattern string) (names []str
 	return slices.Compact(names), nil
 }
 
-// effectiveList returns the recipient list. For a namespace without one, such as after PUT ?seal,
-// it returns the user and "always", without public keys that none of its secrets is encrypted to.
+// effectiveList returns the recipients. For a namespace without rules or a list, such as after PUT
+// ?seal, it returns the user and those of "always" that its secrets are encrypted to.
 func (n secretNamespace) effectiveList(r roster) []string {
+	switch {
+	case n.sharing.Managed:
+		return n.sharing.publicKeys()
+	case len(n.list) > 0:
+		return n.list
+	case len(n.secrets) == 0:
+		return uniqueStrings(r.own, n.sharing.Always)
+	}
+	return uniqueStrings(r.own, n.knownRecipients(r))
+}
+
+// knownRecipients returns the list. Without one, it returns the public keys of the user and of
+// "always" that a secret may be encrypted to.
+func (n secretNamespace) knownRecipients(r roster) []string {
 	if len(n.list) > 0 {
 		return n.list
 	}
-	always := r.book.publicKeys(alwaysRecipient)
-	if len(n.secrets) > 0 {
-		always = slices.DeleteFunc(always, func(key string) bool {
-			return !slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.mayInclude([]string{key}) })
-		})
-	}
-	return uniqueStrings(r.own, always)
+	return slices.DeleteFunc(uniqueStrings(r.own, n.sharing.Always), func(key string) bool {
+		return !slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.mayInclude([]string{key}) })
+	})
 }
 
 // A reencryption is the planned change to one namespace.
@@ -479,6 +507,7 @@ type reencryption struct {
 	left        map[string]error    // by key, the secrets that cannot be re-encrypted
 	notes       []string
 	losesAccess bool // the user is no longer a recipient of some secret
+	resetsList  bool // the list must be replaced even if the secrets cannot be; an empty one is deleted
 }
 
 var (
@@ -507,7 +536,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 		}
 		plaintext, err := decryptSecret(s.Value) // which also verifies the label
 		if err != nil {
-			p.left[s.Key] = withShareHint(n.name, err)
+			p.left[s.Key] = err
 			continue
 		}
 		recorded, err := c.recordedRecipients(ctx, r, s, list, history)
@@ -553,7 +582,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 		if missing := withoutStrings(list, keys); len(missing) > 0 {
 			omitted.add(r.describeAll(missing), s.Key)
 		}
-		if outside := s.label.outside(slices.Concat(n.list, list)); len(outside) > 0 {
+		if outside := s.label.outside(slices.Concat(n.list, list)); len(outside) > 0 && !n.sharing.Managed {
 			dropped.add(r.describeFingerprints(outside, history), s.Key)
 		}
 	}
@@ -595,7 +624,7 @@ func (p reencryption) checkComplete() error {
 		case errors.Is(err, errRedactedList):
 			return fmt.Errorf("nothing was changed in %s: cannot re-encrypt %s: %w", p.name, key, err)
 		case err != errForeignSecret:
-			failures.add(key, err)
+			failures.add(key, withShareHint(p.name, err))
 		}
 	}
 	if err := failures.err(); err != nil {
@@ -658,7 +687,11 @@ func (p reencryption) batches() (batches [][]change) {
 			batches, size = append(batches, nil), n
 		}
 		old, last := p.data.entries[key], len(batches)-1
-		batches[last] = append(batches[last], change{key, &value, keptType(typedValue{old.Value, old.Type}, value)})
+		ch := change{Key: key}
+		if value != "" {
+			ch.Value, ch.Type = &value, keptType(typedValue{old.Value, old.Type}, value)
+		}
+		batches[last] = append(batches[last], ch)
 	}
 	return batches
 }
@@ -668,6 +701,11 @@ func (c *cli) applyReencryption(ctx context.Context, p reencryption) error {
 	version := p.data.version // of the whole namespace, because a new secret would be missed
 	for _, batch := range p.batches() {
 		result, err := c.submit(ctx, writeRequest{ns: p.name, changes: batch, ifMatch: &version})
+		if err != nil && p.resetsList {
+			if _, err := c.submit(ctx, writeRequest{ns: p.name, changes: p.batches()[0][:1]}); err != nil {
+				return fmt.Errorf("%s: check its %s, which was not reset: %w", p.name, recipientsKey, err)
+			}
+		}
 		if errors.Is(err, errPrecondition) {
 			return fmt.Errorf("%s changed before all its secrets were re-encrypted; run the command again", p.name)
 		}

@@ -202,7 +202,16 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if err != nil {
 		return nil, err
 	}
-	encrypted, err := recipients.encryptAll(plaintexts, file.plaintextTypes(plaintexts))
+	labels := map[string]label{}
+	for name, typ := range file.plaintextTypes(plaintexts) {
+		l := label{setAt: time.Now()}
+		if value, ok := plaintexts[name]; ok && isEncrypted(file.existing[name]) && secretEquals(file.existing[name], value) {
+			l = readLabel(file.existing[name]).reencrypted(ns, recipients.publicKeys()) // only its type or namespace changes
+		}
+		l.typ = typ
+		labels[name] = l
+	}
+	encrypted, err := recipients.encryptAll(plaintexts, labels)
 	if err != nil {
 		return nil, err
 	}
@@ -382,6 +391,7 @@ func (c *cli) isRulesNamespace(ctx context.Context, file encryptedFile, ns strin
 type recipientSet struct {
 	ns         string
 	keys       []age.Recipient
+	isManaged  bool   // they come from sharing rules
 	lastChange string // ", last changed by ...", if known
 	initial    string // the AGE_RECIPIENTS to store, if the namespace has none yet
 }
@@ -393,20 +403,21 @@ func newRecipientSet(ns string, publicKeys ...[]string) (r recipientSet, err err
 	return r, err
 }
 
-// loadRecipients returns the recipients in list, a new value of AGE_RECIPIENTS. If list is empty,
-// it returns the namespace's current recipients, or else the default ones.
+// loadRecipients returns the recipients of a managed namespace, or else those in list, a new value of
+// AGE_RECIPIENTS. If list is empty, it returns the stored ones, or else the user and "always".
 func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r recipientSet, err error) {
-	r.ns = ref.ns
+	current, err := c.loadRecipientList(ctx, ref.ns)
+	if err != nil {
+		return r, err
+	}
+	if r.ns, r.isManaged = ref.ns, current.Managed; r.isManaged {
+		list, r.lastChange = strings.Join(current.publicKeys(), " "), ", as sharing rules require"
+	}
 	if list == "" {
 		e, err := c.getEntry(ctx, ref, recipientsKey)
 		if isNotFound(err) {
-			book, err := c.loadAddressBook(ctx)
-			always := book.publicKeys(alwaysRecipient)
-			if err != nil || len(always) == 0 {
-				return r, err
-			}
 			own, _ := ownPublicKeys()
-			return newRecipientSet(ref.ns, own, always)
+			return newRecipientSet(ref.ns, own, current.Always)
 		}
 		if err != nil {
 			return r, err
@@ -426,11 +437,11 @@ func formatLastUpdate(e entry) string {
 // initialRecipients returns the recipients for a namespace's first secret: the user and the name
 // "always". It generates a private key for a user who has none, except in a container.
 func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, error) {
-	book, err := c.loadAddressBook(ctx)
+	current, err := c.loadRecipientList(ctx, ns)
 	if err != nil {
 		return recipientSet{}, err
 	}
-	always := book.publicKeys(alwaysRecipient)
+	always := current.Always
 	own, err := ownPublicKeys()
 	if err != nil && inContainer() {
 		if len(always) > 0 {
@@ -453,8 +464,8 @@ func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, e
 	return newRecipientSet(ns, own, always)
 }
 
-// isStored reports whether the recipients come from AGE_RECIPIENTS, either in the namespace or in
-// the current write.
+// isStored reports whether the recipients come from sharing rules, or from AGE_RECIPIENTS in the
+// namespace or the current write.
 func (r recipientSet) isStored() bool { return len(r.keys) > 0 && r.initial == "" }
 
 func (r recipientSet) String() string {
@@ -480,21 +491,23 @@ func (r recipientSet) includesUser() bool {
 // check returns an error if there are no recipients.
 func (r recipientSet) check() error {
 	if len(r.keys) == 0 {
-		return fmt.Errorf(`%s has no recipients for secrets; to add yourself, run: confman set %[1]s %s="$(confman -keygen age)"`,
-			r.ns, recipientsKey)
+		return fmt.Errorf(`%s has no recipients for secrets; run "confman -keygen age" to become the first, `+
+			`or add a rule with "confman share -always"`, r.ns)
 	}
 	return nil
 }
 
 // encryptAll encrypts values to the recipients. If the namespace does not list them yet, the result
 // includes AGE_RECIPIENTS.
-func (r recipientSet) encryptAll(values, types map[string]string) (encrypted map[string]string, err error) {
+func (r recipientSet) encryptAll(values map[string]string, labels map[string]label) (encrypted map[string]string, err error) {
 	encrypted = map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if err := r.check(); err != nil {
 			return nil, err
 		}
-		if encrypted[name], err = encryptSecret(r.keys, r.ns, types[name], values[name]); err != nil {
+		l := labels[name]
+		l.ns = r.ns
+		if encrypted[name], err = encryptWithLabel(r.keys, l, values[name]); err != nil {
 			return nil, fmt.Errorf("cannot encrypt %s: %w", name, err)
 		}
 	}
@@ -522,28 +535,51 @@ func (d decryptErrors) err() error {
 // resealCmd is "confman reseal".
 type resealCmd struct{ *cli }
 
-// run re-encrypts all secrets of a namespace to its current recipients.
-func (c *resealCmd) run(ctx context.Context, args []string) error {
-	ns := args[0]
+// run re-encrypts the secrets of a namespace to its current recipients. With a pattern, it leaves
+// alone those whose labels match already, and a failure in one namespace does not stop the others.
+func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
+	pattern, isPattern := args[0], strings.ContainsAny(args[0], "*,")
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	data, err := c.readForUpdate(ctx, ns)
+	namespaces := make([]secretNamespace, 1)
+	if !isPattern {
+		namespaces[0], err = c.readSecrets(ctx, pattern)
+	} else if err = checkPatterns(pattern); err == nil {
+		namespaces, err = c.findSecrets(ctx, pattern)
+	}
 	if err != nil {
 		return err
 	}
-	n := newSecretNamespace(ns, data)
-	if len(n.secrets) == 0 {
-		fmt.Printf("%s has no secrets\n", hideCredentials(ns))
+	namespaces = slices.DeleteFunc(namespaces, func(n secretNamespace) bool { return len(n.secrets) == 0 })
+	if len(namespaces) == 0 {
+		fmt.Printf("%s has no secrets\n", hideCredentials(pattern))
 		return nil
 	}
 	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
-	list := n.list
-	if len(list) == 0 {
-		list = uniqueStrings(n.effectiveList(r), r.book.publicKeys(alwaysRecipient))
+	var errs []error
+	for _, n := range namespaces {
+		list := n.effectiveList(r)
+		if len(n.list) == 0 {
+			list = uniqueStrings(list, n.sharing.Always)
+		}
+		n = n.without(func(s storedSecret) bool {
+			return s.label.isExactly(n.name, list) && (isPattern || n.sharing.Managed && !canDecrypt(s.Value))
+		})
+		if len(n.secrets) > 0 {
+			errs = append(errs, c.reseal(ctx, r, n, list))
+		}
 	}
-	recipients, err := newRecipientSet(ns, list)
+	if errs == nil {
+		c.printResult(writeResult{})
+	}
+	return errors.Join(errs...)
+}
+
+// reseal re-encrypts the secrets of one namespace to list.
+func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, list []string) error {
+	recipients, err := newRecipientSet(n.name, list)
 	if err != nil {
 		return err
 	}
@@ -551,7 +587,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := p.checkComplete(); err != nil {
+	if err := p.checkComplete(); err != nil && !n.sharing.Managed { // several recipients may each do a part
 		return err
 	}
 	printNotes(p.notes)
@@ -567,13 +603,19 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	if err := c.applyReencryption(ctx, p); err != nil {
 		return err
 	}
-	warnf("%s; former recipients may have kept the values, so consider rotating them", recipients)
+	warnf(`%s: %s; "confman secrets" lists those to rotate`, n.name, recipients)
 	return p.leftError()
 }
 
 // confirmReseal names the public keys that gain access, and asks for confirmation if a user is
 // present or if someone else listed one of them.
 func (c *resealCmd) confirmReseal(ctx context.Context, r roster, p reencryption) error {
+	if p.sharing.Managed { // the rules are trusted, but a secret without a label may come from anywhere
+		if slices.ContainsFunc(p.secrets, func(s storedSecret) bool { return !s.label.exists() }) {
+			return c.confirm("re-encrypt the secrets of " + p.name + ", including those without a label?")
+		}
+		p.gains = nil
+	}
 	history, err := c.loadListHistory(ctx, p.name, recipientsKey)
 	if err != nil {
 		return err

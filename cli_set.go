@@ -618,6 +618,9 @@ func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
 	w.revert = c.revert
 	result, err := c.writeSettings(ctx, w)
 	result.localizeRevertNotes()
+	if err == nil && result.Changed > 0 {
+		c.warnAboutRecipients(ctx, w)
+	}
 	return result, err
 }
 

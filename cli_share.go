@@ -1,6 +1,5 @@
-// The share and unshare commands list, add and remove the recipients of secrets. New values are
-// encrypted to each namespace's AGE_RECIPIENTS; the namespace confman.names only gives names to
-// public keys, as in ana=age1....
+// The share and unshare commands list, add and remove the recipients of secrets. They change the
+// AGE_RECIPIENTS of namespaces that have no sharing rules; cli_sharing.go changes the rules.
 
 package main
 
@@ -8,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,7 +15,17 @@ import (
 )
 
 // shareCmd is "confman share".
-type shareCmd struct{ *cli }
+type shareCmd struct {
+	*cli
+	always bool
+}
+
+func (c *shareCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.always, "always", false, "add a sharing rule, which the server enforces")
+}
+
+// sharedWith starts the comment of a share. If the name cannot be saved, unshare finds it there.
+const sharedWith = "shared with "
 
 var errPrivateKeyAsName = errors.New("NAME is a private key or an API key; use a name or a public key (age1...)")
 
@@ -26,7 +36,10 @@ func isKeyAsName(name string) bool {
 
 func (c *shareCmd) check(args []string) error {
 	if len(args) < 2 {
-		return c.rejectFlags("when listing recipients", "m", "message")
+		return c.rejectFlags("when listing recipients", "m", "message", "always")
+	}
+	if err := checkPatterns(args[0]); c.always && err != nil {
+		return err
 	}
 	name, keys := args[1], args[2:]
 	if strings.HasPrefix(name, "age1") {
@@ -35,7 +48,7 @@ func (c *shareCmd) check(args []string) error {
 	if isKeyAsName(name) {
 		return errPrivateKeyAsName
 	}
-	if isReservedName(name) {
+	if isReservedName(name) || c.always && name == alwaysRecipient {
 		return fmt.Errorf("invalid name: %q is reserved", name)
 	}
 	if err := checkKey(name); err != nil {
@@ -73,12 +86,18 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	plans, err := c.plan(ctx, r, pattern, keys)
+	if c.always {
+		return c.addRules(ctx, r, pattern, name, keys, details)
+	}
+	plans, err := c.plan(ctx, r, pattern, name, keys)
 	if err != nil {
 		return err
 	}
 
-	c.comment = cmp.Or(c.comment, "shared with "+name)
+	if c.comment != "" && !(caller{grants: r.user.Grants}).can(admin, namesNamespace) {
+		c.comment = normalizeComment(sharedWith + name + ": " + c.comment)
+	}
+	c.comment = cmp.Or(c.comment, sharedWith+name)
 	if len(plans) == 0 {
 		fmt.Printf("%s is already a recipient\n", name)
 	} else if err := c.apply(ctx, plans, fmt.Sprintf("share these secrets with %s (public key %s)?", name, details)); err != nil {
@@ -101,20 +120,23 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 // vetStoredKeys describes the public keys that confman.names lists for a name, for the prompt. With
 // -y nobody reads that, so it accepts only keys that the user or an unrestricted admin stored.
 func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name string) (details string, err error) {
-	keys := r.book.publicKeys(name)
+	keys, target := r.book.publicKeys(name), shellQuote(pattern)
+	if c.always {
+		target = "-always " + target
+	}
 	if len(keys) == 0 {
-		if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) {
+		if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) && !c.always {
 			return "", err
 		}
 		return "", fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %[1]s age1..."`,
-			name, shellQuote(pattern))
+			name, target)
 	}
 	var described []string
 	for _, key := range keys {
 		o := r.originIn(name, key)
 		if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
 			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %[3]s age1..."`,
-				abbreviateKey(key), o, name, shellQuote(pattern))
+				abbreviateKey(key), o, name, target)
 		}
 		described = append(described, fmt.Sprintf("%s, %s", abbreviateKey(key), o))
 	}
@@ -137,29 +159,35 @@ func (c *cli) isUnrestrictedAdmin(ctx context.Context, actor string) bool {
 
 // plan returns the changes that add public keys to the namespaces that match a pattern. It fails if
 // any of their secrets cannot be decrypted.
-func (c *shareCmd) plan(ctx context.Context, r roster, pattern string, keys []string) (plans []reencryption, err error) {
+func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, keys []string) (plans []reencryption, err error) {
 	namespaces, err := c.findSecrets(ctx, pattern)
 	if err != nil {
 		return nil, err
 	}
-	isWildcard := strings.Contains(pattern, "*")
-	if len(namespaces) == 0 {
-		if isWildcard {
-			return nil, fmt.Errorf("no namespace matching %s has secrets", pattern)
+	for _, p := range splitPatterns(pattern) {
+		if slices.ContainsFunc(namespaces, func(n secretNamespace) bool { return matchWildcard(p, n.name) }) {
+			continue
 		}
-		if err := c.checkNamespaceExists(ctx, pattern); err != nil {
+		if strings.Contains(p, "*") {
+			return nil, fmt.Errorf("no namespace matching %s has secrets; use -always to cover later ones", p)
+		}
+		if err := c.checkNamespaceExists(ctx, p); err != nil {
 			return nil, err
 		}
-		data, err := c.readForUpdate(ctx, pattern)
+		n, err := c.readSecrets(ctx, p)
 		if err != nil {
 			return nil, err
 		}
-		namespaces = append(namespaces, newSecretNamespace(pattern, data))
+		namespaces = append(namespaces, n)
 	}
 
 	var errs []error
 	for _, n := range namespaces {
-		if isWildcard && n.isSharedWith(keys) {
+		isNamed := slices.Contains(splitPatterns(pattern), n.name)
+		if n.sharing.Managed && (isNamed || !containsAll(n.sharing.publicKeys(), keys)) {
+			return nil, n.errManaged("share", name, nil)
+		}
+		if !isNamed && (n.sharing.Managed || n.isSharedWith(keys)) {
 			continue
 		}
 		list := uniqueStrings(n.effectiveList(r), keys)
@@ -227,37 +255,35 @@ func (c *shareCmd) saveName(ctx context.Context, book addressBook, name string, 
 	return err
 }
 
-// listRecipients prints the recipients of the namespaces that match a pattern, and warns about
-// secrets that have different ones.
+// listRecipients prints the recipients of the namespaces that match a pattern, and for * the rules.
 func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 	namespaces, err := c.findSecrets(ctx, pattern)
 	if err != nil {
 		return err
 	}
-	if len(namespaces) == 0 {
-		if !validNamespace(pattern) {
-			pattern = "NS"
+	if len(namespaces) == 0 && validNamespace(pattern) {
+		if n, _ := c.readSecrets(ctx, pattern); n.sharing.Managed {
+			namespaces = append(namespaces, n)
 		} else if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) {
 			return err
 		}
-		warnf(`no recipients yet; run "confman set %s -secret KEY" to store the first secret`, pattern)
-		return nil
 	}
-	r, err := c.loadRoster(ctx)
+	book, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
 	}
+	own, _ := ownPublicKeys()
 	var rows string
 	for _, n := range namespaces {
 		var names []string
-		for _, key := range n.list {
-			name := cmp.Or(r.book.nameOf(key), abbreviateKey(key))
-			if slices.Contains(r.own, key) {
+		for _, r := range n.sharing.Recipients {
+			name := cmp.Or(r.Name, book.nameOf(r.PublicKey), abbreviateKey(r.PublicKey))
+			if slices.Contains(own, r.PublicKey) {
 				name = "you"
 			}
 			names = append(names, name)
 		}
-		if names != nil {
+		if n.sharing.Managed || len(n.list) > 0 {
 			rows += fmt.Sprintf("%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
 		}
 	}
@@ -268,52 +294,30 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 			return err
 		}
 	}
-	for _, n := range namespaces {
-		if err := c.warnDifferences(ctx, r, n); err != nil {
-			return err
+	if len(namespaces) == 0 && (pattern != "*" || book.rules() == nil) {
+		ns := pattern
+		if !validNamespace(ns) {
+			ns = "NS"
 		}
+		warnf(`no recipients yet; run "confman set %s -secret KEY" to store the first secret`, ns)
 	}
-	return nil
-}
-
-// warnDifferences reports where the labels of a namespace's secrets differ from its list.
-func (c *shareCmd) warnDifferences(ctx context.Context, r roster, n secretNamespace) error {
-	history, err := c.loadListHistory(ctx, n.name, recipientsKey)
-	if err != nil {
-		return err
+	if pattern != "*" {
+		return nil
 	}
-	differences := grouping{}
-	for _, s := range n.secrets {
-		switch {
-		case !s.label.exists():
-			warnf("%s", unlabelledNote(s.entry))
-			continue
-		case s.label.isForeign(n.name):
-			warnf("%s", foreignSecretNote(n.name, s.Key, s.label))
-		}
-		missing, outside := slices.DeleteFunc(slices.Clone(n.list), s.label.has), s.label.outside(n.list)
-		name := s.Key
-		if len(missing)+len(outside) > 0 && !canDecrypt(s.Value) {
-			name += " (unverified)"
-		}
-		for _, key := range missing {
-			differences.add(fmt.Sprintf("%s, %s, cannot", r.describe(key), r.originOf(key, n.name, history)), name)
-		}
-		if len(outside) > 0 {
-			differences.add(r.describeFingerprints(outside, history)+", not on the list, can", name)
-		}
-	}
-	printNotes(differences.lines(n.name + ": %s decrypt %s"))
-	return nil
+	return printRules(book, namespaces)
 }
 
 // checkNamespaceExists returns an error if a pattern without a wildcard names no readable namespace.
 func (c *cli) checkNamespaceExists(ctx context.Context, pattern string) error {
-	if strings.Contains(pattern, "*") {
-		return nil
+	for _, ns := range splitPatterns(pattern) {
+		if strings.Contains(ns, "*") {
+			continue
+		}
+		if _, err := c.getVersion(ctx, reference{ns: ns}, preferLinearizable); err != nil {
+			return err
+		}
 	}
-	_, err := c.listKeyNames(ctx, reference{ns: pattern}, preferLinearizable)
-	return err
+	return nil
 }
 
 // withShareHint adds to a decryption error the command with which a recipient can grant access. In
@@ -339,7 +343,14 @@ func withShareHint(ns string, err error) error {
 // them and no scheduled revert will readmit them. Otherwise it does what it can and lists the rest.
 
 // unshareCmd is "confman unshare".
-type unshareCmd struct{ *cli }
+type unshareCmd struct {
+	*cli
+	always bool
+}
+
+func (c *unshareCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.always, "always", false, "remove a sharing rule")
+}
 
 // A removal is the plan to remove one person.
 type removal struct {
@@ -348,6 +359,7 @@ type removal struct {
 	everywhere bool     // the pattern is *
 	plans      []reencryption
 	names      map[string][]string // the public keys that remain under each affected name
+	rules      addressBook         // confman.names afterwards; nil if no rule changes
 	cancel     []pendingRevert
 	undone     []error // what cannot be done
 
@@ -358,11 +370,14 @@ type removal struct {
 
 func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	pattern, name := args[0], args[1]
-	if strings.ContainsAny(pattern, "@,") { // it would match nothing, as if there were nothing to remove
-		return fmt.Errorf("expected one namespace or a pattern such as 'shop-*', not %q", truncate(pattern, 100))
+	if err := checkPatterns(pattern); err != nil { // it would match nothing, as if there were nothing to remove
+		return err
 	}
 	if isKeyAsName(name) {
 		return errPrivateKeyAsName
+	}
+	if c.always {
+		return c.removeRules(ctx, pattern, name)
 	}
 	// Read the reverts first, so that one that fires meanwhile is not missed by both reads.
 	reverts, err := c.loadRevertedValues(ctx, pattern)
@@ -374,33 +389,33 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	namespaces, err := c.findSecrets(ctx, pattern)
-	if err == nil && len(namespaces) == 0 {
+	if err == nil {
 		err = c.checkNamespaceExists(ctx, pattern)
 	}
 	if err != nil {
 		return err
 	}
 
-	m := removal{name: name, everywhere: pattern == "*", isRedacted: r.names.of(name).isRedacted()}
+	m := removal{name: name, everywhere: slices.Contains(splitPatterns(pattern), "*"), isRedacted: r.names.of(name).isRedacted()}
 	if m.keys, err = c.keysToRemove(ctx, r, name, namespaces); err != nil {
 		return err
 	}
 	m.identified = slices.Concat(m.keys, r.own)
-	for name := range r.book {
-		if isPersonalName(name) {
-			m.identified = append(m.identified, r.book.publicKeys(name)...)
-		}
+	m.identified = slices.AppendSeq(m.identified, maps.Keys(r.book.names()))
+	if err := c.reportUnnamed(ctx, r, &m, namespaces); err != nil {
+		return err
 	}
 	if len(m.keys) == 0 && !m.isRedacted {
-		return fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name)
+		return errors.Join(fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name),
+			errors.Join(m.undone...))
+	}
+	if m.everywhere {
+		m.planNames(r)
 	}
 	for _, n := range namespaces {
 		if err := c.planNamespace(ctx, r, &m, n); err != nil {
 			return err
 		}
-	}
-	if m.everywhere {
-		m.planNames(r)
 	}
 	m.planReverts(reverts)
 	if len(m.plans)+len(m.names)+len(m.cancel) == 0 {
@@ -441,8 +456,20 @@ func (c *unshareCmd) keysToRemove(ctx context.Context, r roster, name string, na
 		}
 		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) }), nil
 	}
-	keys := r.book.publicKeys(name)
-	for _, key := range withoutStrings(r.names.of(name).publicKeys(), keys) {
+	keys, former := r.book.publicKeys(name), r.names.of(name).publicKeys()
+	for _, rule := range r.book.rules() {
+		if rule.name == name {
+			keys = uniqueStrings(keys, rule.keys)
+		}
+	}
+	for _, n := range namespaces { // for a user who cannot read the rules
+		for _, recipient := range n.sharing.Recipients {
+			if recipient.Name == name && r.book == nil {
+				keys = uniqueStrings(keys, []string{recipient.PublicKey})
+			}
+		}
+	}
+	for _, key := range withoutStrings(former, keys) {
 		if owner := r.book.nameOf(key); owner != "" {
 			warnf("not removing %s, a former public key of %s that is now listed as %s", abbreviateKey(key), name, owner)
 		} else if name != alwaysRecipient {
@@ -450,6 +477,57 @@ func (c *unshareCmd) keysToRemove(ctx context.Context, r roster, name string, na
 		}
 	}
 	return keys, nil
+}
+
+// reportUnnamed names the remaining recipients that have no name, and who added them. One that the
+// person added, or that was shared under their name, may well be theirs.
+func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, namespaces []secretNamespace) error {
+	if m.isRedacted { // reportSuspects covers all of them
+		return nil
+	}
+	aliases := []string{strings.ToLower(m.name)}
+	apiKeys, _ := c.listAPIKeys(ctx) // only an unrestricted admin may
+	for _, k := range apiKeys {
+		if strings.EqualFold(k.Name, m.name) {
+			aliases = append(aliases, strings.ToLower(k.Principal))
+		}
+	}
+	isTheirs := func(e event) bool {
+		actor := strings.ToLower(e.Actor)
+		user, _, _ := strings.Cut(actor, "@")
+		return containsAny(aliases, []string{actor, user}) || strings.HasPrefix(strings.ToLower(e.Comment)+":", sharedWith+aliases[0]+":")
+	}
+	report := func(key string, o origin) {
+		text := fmt.Sprintf("%s, %s, has no name", abbreviateKey(key), o)
+		if isTheirs(o.addition) {
+			m.undone = append(m.undone, fmt.Errorf(`%s, and was added by or for %s; run "confman unshare '*' %s", or give it a name in %s`,
+				text, m.name, abbreviateKey(key), namesNamespace))
+		} else if len(m.keys) > 0 {
+			warnf("%s and remains a recipient", text)
+		}
+	}
+
+	always := r.book.publicKeys(alwaysRecipient)
+	for _, key := range withoutStrings(always, m.identified) {
+		report(key, r.originIn(alwaysRecipient, key))
+	}
+	for _, n := range namespaces {
+		var history listHistory
+		for _, recipient := range n.sharing.Recipients {
+			key := recipient.PublicKey
+			if recipient.Name != "" || slices.Contains(m.identified, key) || slices.Contains(always, key) {
+				continue
+			}
+			if history == nil {
+				var err error
+				if history, err = c.loadListHistory(ctx, n.name, recipientsKey); err != nil {
+					return err
+				}
+			}
+			report(key, r.originOf(key, n.name, history))
+		}
+	}
+	return nil
 }
 
 // suspects returns the public keys on a list that may be former keys of the person.
@@ -475,6 +553,9 @@ func (m *removal) reportSuspects(where string, list []string) {
 func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n secretNamespace) error {
 	list := n.effectiveList(r)
 	m.reportSuspects(n.name, list)
+	if n.sharing.Managed {
+		return c.planManagedRemoval(ctx, r, m, n)
+	}
 	isListed := containsAny(n.list, m.keys)
 	remaining := withoutStrings(list, m.keys)
 	if isListed && len(remaining) == 0 {
@@ -505,17 +586,43 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 	}
 	if isAffected {
 		m.plans = append(m.plans, p)
-		return nil
-	}
-	for _, s := range n.secrets {
-		if s.label.isForeign(n.name) {
-			warnf("%s", foreignSecretNote(n.name, s.Key, s.label))
-		}
 	}
 	return nil
 }
 
-// planNames removes the public keys from every entry of confman.names, including "always".
+// planManagedRemoval is planNamespace for a managed namespace, which only unshare '*' changes.
+func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *removal, n secretNamespace) error {
+	isListed := containsAny(n.sharing.publicKeys(), m.keys)
+	theirs := n.without(func(s storedSecret) bool { return !s.label.mayInclude(m.keys) && !m.isSuspect(s.label) }).secrets
+	next := n.sharing
+	switch {
+	case !isListed && len(theirs) == 0:
+		return nil
+	case isListed && m.rules == nil:
+		m.undone = append(m.undone, n.errManaged("unshare", m.name, m.keys))
+		return nil
+	case isListed:
+		next = m.rules.recipientsOf(n.name, "")
+	case !m.everywhere:
+		m.undone = append(m.undone, fmt.Errorf(`sharing rules decide the recipients of %s, and omit %s already; run "confman reseal %[1]s"`,
+			n.name, m.name))
+		return nil
+	}
+	p, err := c.planManaged(ctx, r, n, next)
+	theirs = slices.DeleteFunc(theirs, func(s storedSecret) bool { return p.left[s.Key] == nil })
+	if len(theirs) > 0 {
+		var keys []string
+		for _, s := range theirs {
+			keys = append(keys, s.Key)
+		}
+		m.undone = append(m.undone, fmt.Errorf(`%s: %s may still decrypt %s; a recipient must run "confman reseal %[1]s"`,
+			n.name, m.name, joinKeys(keys)))
+	}
+	m.plans = append(m.plans, p)
+	return err
+}
+
+// planNames removes the public keys from every entry of confman.names, including rules and "always".
 func (m *removal) planNames(r roster) {
 	if !(caller{grants: r.user.Grants}).canEverywhere(reader) {
 		m.undone = append(m.undone, errors.New("your API key cannot read every namespace; ask an unrestricted admin to repeat this"))
@@ -527,6 +634,15 @@ func (m *removal) planNames(r roster) {
 		if rest := withoutStrings(keys, m.keys); len(rest) < len(keys) {
 			m.names[name] = rest
 		}
+	}
+	rules := slices.DeleteFunc(slices.Sorted(maps.Keys(m.names)), func(key string) bool { return !decidesRecipients(key) })
+	switch {
+	case len(rules) == 0 || r.book.rules() == nil:
+	case r.isUnrestrictedAdmin():
+		m.rules = r.book.with(r.book.write(m.names).changes)
+	default:
+		maps.DeleteFunc(m.names, func(key string, _ []string) bool { return decidesRecipients(key) })
+		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the rules %s", joinKeys(rules)))
 	}
 }
 
@@ -545,7 +661,7 @@ func (c *unshareCmd) loadRevertedValues(ctx context.Context, pattern string) (al
 		return nil, err
 	}
 	for _, revert := range reverts {
-		if !matchWildcard(pattern, revert.Namespace) {
+		if !splitPatterns(pattern).match(revert.Namespace) {
 			continue
 		}
 		values := revertedValues{revert, map[string][]*string{}}
@@ -631,15 +747,21 @@ func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) err
 			errs = append(errs, fmt.Errorf("%s: cannot cancel the revert of revision %d: %w", revert.Namespace, revert.Revision, err))
 		}
 	}
-	for _, p := range m.plans {
-		errs = append(errs, c.applyReencryption(ctx, p))
-	}
-	if len(m.names) > 0 {
+	removeNames := func() {
 		if _, err := c.submit(ctx, book.write(m.names)); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", namesNamespace, err))
 		}
 	}
-	warnf("%s may have kept these secrets and can still decrypt their old versions in the history; rotate them", m.name)
+	if m.rules != nil { // first, because the leader checks the new secrets against the rules
+		removeNames()
+	}
+	for _, p := range m.plans {
+		errs = append(errs, c.applyReencryption(ctx, p))
+	}
+	if m.rules == nil && len(m.names) > 0 {
+		removeNames()
+	}
+	warnf(`%s may have kept these secrets, and can decrypt their old versions; rotate them ("confman secrets" lists them)`, m.name)
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%s is not completely removed:\n%w", m.name, err)
 	}

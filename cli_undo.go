@@ -42,7 +42,119 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 		return c.restore(ctx, c.target, args[1:])
 	}
 	revision := strings.TrimPrefix(args[1], "@") // "confman log" prints revisions as @41
-	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, undo: revision}, "")
+	w := writeRequest{ns: c.target.ns, undo: revision}
+	preview, err := c.preview(ctx, w)
+	if err != nil {
+		return err
+	}
+	if len(preview.Left) == 0 {
+		return c.confirmAndWrite(ctx, w, "")
+	}
+
+	// The server skips a secret that has only been re-encrypted since, because it cannot tell.
+	n, err := c.readSecrets(ctx, w.ns)
+	if err != nil {
+		return err
+	}
+	var changes []change
+	var errs []error
+	skipped := preview.Left
+	for _, s := range n.without(func(s storedSecret) bool { return !slices.Contains(preview.Left, s.Key) }).secrets {
+		ch, err := c.undoReencrypted(ctx, n, s, revision)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s was not rolled back: %w", s.Key, err))
+		} else if ch != nil {
+			changes, skipped = append(changes, *ch), withoutStrings(skipped, []string{s.Key})
+		}
+	}
+	if changes == nil {
+		return errors.Join(append(errs, c.confirmAndWrite(ctx, w, ""))...)
+	}
+
+	// The server's part goes into the same revision. That is no rollback, so sharing rules apply to it.
+	for _, d := range preview.Items {
+		ch := change{Key: d.Key}
+		if d.To != nil {
+			ch.Value, ch.Type = &d.To.Value, d.To.Type
+		}
+		if keys := n.sharing.publicKeys(); n.sharing.Managed && ch.isSecret() && !readLabel(*ch.Value).isExactly(n.name, keys) {
+			if ch.Value, err = reencryptOld(*d.To, keys); err != nil {
+				return fmt.Errorf("nothing was rolled back: %s: %w", d.Key, err)
+			}
+		}
+		changes = append(changes, ch)
+	}
+	warnSkipped(skipped)
+	if !n.sharing.Managed {
+		printNotes(preview.Notes)
+		if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
+			return err
+		}
+	}
+	return errors.Join(append(errs, c.confirmAndWrite(ctx, writeRequest{ns: w.ns, changes: changes, ifMatch: &preview.version}, ""))...)
+}
+
+// undoReencrypted returns the change that undoes a revision for a secret that still has the value
+// which that revision set. It returns nil if the secret must be left alone.
+func (c *undoCmd) undoReencrypted(ctx context.Context, n secretNamespace, s storedSecret, revision string) (*change, error) {
+	undone, err := c.getEntry(ctx, reference{n.name, revision}, s.Key)
+	if isNotFound(err) || err == nil && !isEncrypted(undone.Value) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if !isSameSecret(undone.Value, s.Value) {
+		l := readLabel(undone.Value)
+		wasSetAgain := !s.label.setAt.IsZero() && !s.label.claimsSameValue(l)
+		if wasSetAgain || canDecrypt(undone.Value) && canDecrypt(s.Value) {
+			return nil, nil
+		}
+		return nil, errors.New("it may only have been re-encrypted since, and you cannot decrypt both versions; ask a recipient")
+	}
+
+	old, err := c.getEntry(ctx, reference{n.name, fmt.Sprint(undone.Revision - 1)}, s.Key)
+	switch {
+	case isNotFound(err):
+		return &change{Key: s.Key}, nil
+	case err != nil:
+		return nil, err
+	case !isEncrypted(old.Value) || isSameSecret(old.Value, s.Value):
+		return nil, nil
+	}
+	keys := n.sharing.publicKeys()
+	if !n.sharing.Managed {
+		own, _ := ownPublicKeys()
+		keys = slices.DeleteFunc(slices.Clone(n.effectiveList(roster{own: own})), func(key string) bool { return !s.label.has(key) })
+		gained := slices.DeleteFunc(slices.Clone(keys), readLabel(old.Value).has)
+		if err := c.warnNewRecipients(ctx, gained, n.name, map[string]entry{s.Key: old}); err != nil {
+			return nil, err
+		}
+	}
+	secret, err := reencryptOld(old, keys)
+	return &change{s.Key, secret, old.Type}, err
+}
+
+// reencryptOld encrypts a past version of a secret to public keys.
+func reencryptOld(old entry, keys []string) (*string, error) {
+	l := readLabel(old.Value)
+	plaintext, err := decryptSecret(old.Value)
+	switch {
+	case l.isForeign(old.Namespace):
+		return nil, fmt.Errorf("cannot restore its old value: %w", errForeignSecret)
+	case err != nil:
+		return nil, fmt.Errorf("cannot decrypt its old value: %w", err)
+	case len(keys) == 0:
+		return nil, errors.New(`its label has no current recipient; run "confman reseal" first`)
+	case !l.exists():
+		warnf("%s", unlabelledNote(old))
+	}
+	recipients, err := parseRecipients(strings.Join(keys, " "))
+	if err != nil {
+		return nil, err
+	}
+	secret, err := encryptWithLabel(recipients, l.reencrypted(old.Namespace, keys), plaintext)
+	return &secret, err
 }
 
 func warnSkipped(keys []string) {
@@ -322,7 +434,7 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 	}
 	predecessor := predecessors(target)
 
-	patch, plaintexts, types := map[string]*string{}, map[string]string{}, map[string]string{}
+	patch, plaintexts, labels := map[string]*string{}, map[string]string{}, map[string]label{}
 	previous := map[string]entry{} // the secret whose recipients already have access
 	var replaced []string
 	for _, d := range changes {
@@ -347,6 +459,9 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 				continue
 			}
 			if value, err = decryptSecret(value); err != nil {
+				if recipients.isManaged {
+					return nil, fmt.Errorf("nothing was changed: cannot re-encrypt %s for the sharing rules of %s: %w", d.Key, w.ns, err)
+				}
 				if recipients.initial == "" { // otherwise the target inherits the source's recipients
 					warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, w.ns, err)
 				}
@@ -362,9 +477,13 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 		if isEncrypted(d.To.Value) && !l.exists() {
 			warnf("%s", unlabelledNote(*d.To))
 		}
-		plaintexts[d.Key], types[d.Key], previous[d.Key] = value, cmp.Or(l.typ, d.To.Type), source
+		if l = l.reencrypted(w.ns, recipients.publicKeys()); !isEncrypted(d.To.Value) {
+			l.setAt = time.Now()
+		}
+		l.typ = cmp.Or(l.typ, d.To.Type)
+		plaintexts[d.Key], labels[d.Key], previous[d.Key] = value, l, source
 	}
-	encrypted, err := recipients.encryptAll(plaintexts, types)
+	encrypted, err := recipients.encryptAll(plaintexts, labels)
 	if err != nil {
 		return nil, err
 	}
@@ -384,6 +503,9 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 			return nil, err
 		}
 		warnf("%s inherits the recipients %s", w.ns, r.describeAll(recipients.publicKeys()))
+	}
+	if recipients.isManaged {
+		return patch, nil
 	}
 	listNS := w.ns
 	if recipients.initial != "" || w.keys != nil && slices.ContainsFunc(changes, isRecipientList) {
@@ -420,14 +542,14 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 	if err != nil {
 		return target, err
 	}
-	if inherited == nil {
-		inherited = source.publicKeys()
-	}
-	book, err := c.loadAddressBook(ctx)
+	current, err := c.loadRecipientList(ctx, w.ns)
 	if err != nil {
 		return target, err
 	}
-	target, err = newRecipientSet(w.ns, inherited, book.publicKeys(alwaysRecipient))
+	if source.isManaged || inherited == nil && (source.isStored() || len(current.Always) > 0) {
+		inherited = source.publicKeys()
+	}
+	target, err = newRecipientSet(w.ns, inherited, current.Always)
 	if !source.isStored() {
 		target.initial = ""
 	}

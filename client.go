@@ -294,6 +294,8 @@ type writeRequest struct {
 	ifMatch     *namespaceVersion // the whole namespace
 	ifRevisions map[string]uint64 // only these keys; 0 for one that does not exist
 
+	needsBatch bool // fail if the server or its leader is of the previous release
+
 	dryRun bool
 	revert string // revert automatically after this duration
 }
@@ -396,6 +398,10 @@ func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result w
 		result, err = c.sendBatch(ctx, w)
 	}
 	if w.isBatch() && isNotFound(err) { // the server or its leader is of the previous release
+		setsRule := func(ch change) bool { return w.ns == namesNamespace && isSharingRule(ch.Key) && ch.Value != nil }
+		if w.needsBatch || slices.ContainsFunc(w.changes, setsRule) {
+			return result, errors.New("the server is too old to enforce sharing rules; upgrade every node")
+		}
 		result, err = c.withETag(ctx, w, c.sendAsPatch)
 	}
 	if errors.Is(err, errPrecondition) {
@@ -562,6 +568,20 @@ func (c *apiClient) sendWrite(ctx context.Context, w writeRequest, req apiReques
 	}
 	result.revertsAt, _ = time.Parse(time.RFC3339, revertsAt)
 	return result, err
+}
+
+// getRecipients returns the recipients of a namespace, or errNotFound from the previous release.
+func (c *apiClient) getRecipients(ctx context.Context, ns string) (recipientList, error) {
+	return decodeResponse[recipientList](c.read(ctx, newGetRequest(namespacePath(ns)+"/recipients"), linearizable))
+}
+
+// listSecrets returns the readable secrets in the namespaces that match comma-separated patterns.
+func (c *apiClient) listSecrets(ctx context.Context, pattern string) ([]secretStatus, error) {
+	secrets, err := collect(listItems[secretStatus](ctx, c, newGetRequest("/api/v1/secrets", "namespaces", pattern), linearizable))
+	if isNotFound(err) {
+		return nil, errOldServer
+	}
+	return secrets, err
 }
 
 func (c *apiClient) listPendingReverts(ctx context.Context) ([]pendingRevert, error) {

@@ -843,3 +843,71 @@ func releaseBinary(t *testing.T, commit string) string {
 	}
 	return exe
 }
+
+// TestSharingRulesNeedUpgrade checks that no rule is stored while a node could ignore it, and that
+// the previous release cannot return afterwards.
+func TestSharingRulesNeedUpgrade(t *testing.T) {
+	t.Parallel()
+	previous := releaseBinary(t, previousRelease)
+	c := newCluster(t, 3, fastElections)
+	for _, n := range c.nodes {
+		n.exe = previous
+	}
+	c.start()
+	old, others := c.roles()
+	s := newShell(t, adminKey, old)
+	public := s.newAgeKey("key")
+	s.wantExit(0, "hunter2", "set shop -secret K")
+	s.wantExit(1, "", "secrets", "upgrade")
+	wantRefused := func(through *node, patterns ...string) {
+		t.Helper()
+		s.env = append(s.env, "CONFMAN_URL="+through.url)
+		for _, pattern := range patterns {
+			s.wantExit(1, "", "share -always -y "+pattern+" ana "+public, "upgrade")
+		}
+		s.wantExit(1, `{"...rule/shop/ana":"`+public+`"}`, "set confman.names", "upgrade")
+		s.wantExit(1, "", "get confman.names", "no namespace")
+	}
+	upgrade := func(n *node) {
+		n.stop()
+		n.exe = ""
+		n.start()
+		c.waitReady()
+	}
+	wantRefused(old, "shop", "*")
+	upgrade(others[0])
+	upgrade(others[1])
+	s.wantExit(0, "", "node leader "+old.id)
+	wantRefused(others[0], "shop", "*") // an old leader behind a new follower
+	s.wantExit(0, "", "node leader "+others[0].id)
+	wantRefused(others[0], "shop") // an old follower
+	upgrade(old)
+	s.wantExit(0, "", "share -always -y shop ana "+public)
+
+	// The previous release's client reads the new labels, and writes while its list is current.
+	oldClient := func(args ...string) (string, error) {
+		cmd := s.command(args...)
+		cmd.Path = previous
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	if out, err := oldClient("get", "shop", "K"); err != nil || out != "hunter2" {
+		t.Errorf("old client: get: %q, %v", out, err)
+	}
+	if out, err := oldClient("set", "shop", "K=hunter3"); err != nil {
+		t.Errorf("old client: set: %q, %v", out, err)
+	}
+	if out, err := oldClient("share", "-y", "shop", "eve", newIdentity(t).Recipient().String()); err == nil || !strings.Contains(out, "sharing rules") {
+		t.Errorf("old client: share: %q, %v", out, err)
+	}
+
+	c.converge()
+	old.stop()
+	cmd := exec.Command(previous, old.args...)
+	cmd.Dir = old.cwd
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "newer version") {
+		t.Errorf("downgrade: got %v, %s", err, out)
+	}
+	old.start()
+	c.waitReady()
+}

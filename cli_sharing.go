@@ -1,0 +1,381 @@
+// The commands that work with sharing rules: share -always, unshare -always and secrets. Changing a
+// rule needs no private key. The command then re-encrypts what it can, and lists the rest.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// splitPatterns parses a comma-separated list of namespaces and patterns.
+func splitPatterns(list string) patterns { return strings.Split(list, ",") }
+
+func checkPatterns(list string) error {
+	if splitPatterns(list).validate() != nil {
+		return fmt.Errorf("expected namespaces or patterns such as 'shop-*,*-dev', not %q", truncate(list, 100))
+	}
+	return nil
+}
+
+// loadRecipientList returns the recipients of a namespace, which need not exist.
+func (c *cli) loadRecipientList(ctx context.Context, ns string) (recipientList, error) {
+	l, err := c.getRecipients(ctx, ns)
+	if !isNotFound(err) {
+		return l, err
+	}
+	// The previous release has no rules, and shows "always" only to readers of confman.names.
+	list, err := c.storedList(ctx, reference{ns: ns}, recipientsKey)
+	if err != nil {
+		return l, err
+	}
+	always, err := c.getEntry(ctx, reference{ns: namesNamespace}, alwaysRecipient)
+	l = addressBook{alwaysRecipient: always}.recipientsOf(ns, strings.Join(list, " "))
+	if l.isAlwaysUnknown = errors.Is(err, errForbidden); l.isAlwaysUnknown || isNotFound(err) {
+		return l, nil
+	}
+	return l, err
+}
+
+// warnAboutRecipients reports what is surprising about the recipients of a namespace, after a write
+// that stored a secret or a recipient list there.
+func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
+	values := map[string]*string{}
+	maps.Copy(values, w.overrides)
+	for _, ch := range w.changes {
+		values[ch.Key] = ch.Value
+	}
+	hasSecret := slices.ContainsFunc(slices.Collect(maps.Values(values)), func(v *string) bool { return v != nil && isEncrypted(*v) })
+	if !hasSecret && values[recipientsKey] == nil {
+		return
+	}
+	l, err := c.loadRecipientList(ctx, w.ns)
+	if err != nil || l.isAlwaysUnknown {
+		warnf(`could not check that the recipients of %s include the public keys of "always"`, w.ns)
+		return
+	}
+	keys := l.publicKeys()
+	own, _ := ownPublicKeys()
+	switch isOutsider := hasSecret && !containsAny(keys, own); {
+	case isOutsider && len(keys) > 0 && containsAll(l.Always, keys):
+		warnf(`only the public keys of "always" can decrypt the secrets of %s; you cannot, and its applications probably cannot`, w.ns)
+	case isOutsider && l.Managed:
+		warnf("you cannot decrypt the secrets that you store in %s, because no sharing rule lists your public key", w.ns)
+	}
+	if list := publicKeysIn(values[recipientsKey]); l.Managed && list != nil && !slices.Equal(list, keys) {
+		warnf("%s has no effect in %s, because sharing rules decide its recipients", recipientsKey, w.ns)
+	}
+	for _, key := range withoutStrings(l.Always, keys) {
+		warnf(`the recipients of %s lack %s, a public key of "always"; run "confman share %[1]s NAME %[3]s"`, w.ns, abbreviateKey(key), key)
+	}
+}
+
+// errManaged explains why share or unshare cannot change a managed namespace. It names the rules
+// that list one of the public keys, or else all of them.
+func (n secretNamespace) errManaged(command, name string, keys []string) error {
+	var all, listing []string
+	for _, r := range n.sharing.Recipients {
+		if all = append(all, r.Rules...); slices.Contains(keys, r.PublicKey) {
+			listing = append(listing, r.Rules...)
+		}
+	}
+	if listing == nil {
+		listing = withoutStrings(all, []string{"*"})
+	}
+	return fmt.Errorf(`sharing rules decide the recipients of %s; an unrestricted admin can run "confman %s -always %s %s"`,
+		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellQuote(name))
+}
+
+func (r roster) isUnrestrictedAdmin() bool { return caller{grants: r.user.Grants}.canEverywhere(admin) }
+
+// A ruleChange is a write to confman.names that adds or removes sharing rules.
+type ruleChange struct {
+	pattern string
+	lists   map[string][]string // the new public keys, by key of confman.names
+}
+
+// request returns the write. It depends on "always", which the user has reviewed.
+func (rc ruleChange) request(book addressBook) writeRequest {
+	w := book.write(rc.lists)
+	w.ifRevisions[alwaysRecipient], w.needsBatch = book[alwaysRecipient].Revision, true
+	return w
+}
+
+// addRules implements share -always.
+func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string, keys []string, details string) error {
+	rc := ruleChange{pattern, map[string][]string{name: uniqueStrings(r.book.publicKeys(name), keys)}}
+	for _, p := range splitPatterns(pattern) {
+		key := sharingRuleKey(p, name)
+		rc.lists[key] = uniqueStrings(r.book.publicKeys(key), keys)
+	}
+	namespaces, err := c.prepareRuleChange(ctx, r, rc)
+	if err != nil {
+		return err
+	}
+	after := r.book.with(rc.request(r.book).changes)
+	if r.book.rules() == nil && after.rules() != nil { // until now, any writer of confman.names could add to "always"
+		for _, key := range r.book.publicKeys(alwaysRecipient) {
+			o := r.originIn(alwaysRecipient, key)
+			if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
+				return fmt.Errorf("nothing was changed: %s, %s, would be a recipient under every rule; review that without -y", r.describe(key), o)
+			}
+			if !c.yes {
+				warnf("%s, %s, is a recipient under every rule", r.describe(key), o)
+			}
+		}
+	}
+	if err := c.adoptRecipients(ctx, r, rc, namespaces, after); err != nil {
+		return err
+	}
+	c.comment = cmp.Or(c.comment, sharedWith+name)
+	question := fmt.Sprintf("share the secrets of %s with %s (public key %s), now and in future?", pattern, name, details)
+	return c.applyRuleChange(ctx, r, rc, namespaces, keys, nil, question)
+}
+
+// adoptRecipients asks about the recipients that namespaces would lose with their first rule, and
+// adds a rule to rc for each one that the user keeps.
+func (c *shareCmd) adoptRecipients(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, after addressBook) error {
+	var undecided []string
+	for _, n := range namespaces {
+		next := after.recipientsOf(n.name, "")
+		if n.sharing.Managed || !next.Managed {
+			continue
+		}
+		history, err := c.loadListHistory(ctx, n.name, recipientsKey)
+		if err != nil {
+			return err
+		}
+		for _, key := range withoutStrings(n.knownRecipients(r), next.publicKeys()) {
+			who := fmt.Sprintf("%s: %s, %s", n.name, r.describe(key), r.originOf(key, n.name, history))
+			if c.yes || !isTerminal(os.Stdin) {
+				undecided = append(undecided, who)
+				continue
+			}
+			keep, err := promptYesNo(os.Stdin, who+", is in no rule. Keep them, with a rule for this namespace?", yesOrNo)
+			if err != nil {
+				return err
+			}
+			if rule := sharingRuleKey(n.name, cmp.Or(r.book.nameOf(key), abbreviateKey(key))); keep {
+				rc.lists[rule] = uniqueStrings(r.book.publicKeys(rule), rc.lists[rule], []string{key})
+			}
+		}
+	}
+	if undecided != nil {
+		return fmt.Errorf("nothing was changed, because these recipients are in no rule; unshare them, or decide on a terminal without -y:\n%s",
+			strings.Join(undecided, "\n"))
+	}
+	return nil
+}
+
+// removeRules implements unshare -always.
+func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) error {
+	r, err := c.loadRoster(ctx)
+	if err != nil {
+		return err
+	}
+	rc := ruleChange{pattern, map[string][]string{}}
+	var removed []string // from "always"
+	for _, p := range splitPatterns(pattern) {
+		key := sharingRuleKey(p, name)
+		stored := r.book.publicKeys(key)
+		if rc.lists[key] = nil; key == alwaysRecipient {
+			if removed, err = c.keysToRemove(ctx, r, name, nil); err != nil {
+				return err
+			}
+			rc.lists[key] = withoutStrings(stored, removed)
+		}
+		if len(rc.lists[key]) == len(stored) && r.isUnrestrictedAdmin() {
+			return fmt.Errorf(`%s has no rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
+		}
+	}
+	namespaces, err := c.prepareRuleChange(ctx, r, rc)
+	if err != nil {
+		return err
+	}
+	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
+	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, name)
+	return c.applyRuleChange(ctx, r, rc, namespaces, nil, removed, fmt.Sprintf("remove the rule for %s in %s?", name, pattern))
+}
+
+// prepareRuleChange checks that the server would accept a change, and returns the namespaces that it
+// concerns.
+func (c *cli) prepareRuleChange(ctx context.Context, r roster, rc ruleChange) ([]secretNamespace, error) {
+	if !r.isUnrestrictedAdmin() {
+		return nil, errors.New("only an admin of all namespaces may change sharing rules")
+	}
+	if _, err := c.preview(ctx, rc.request(r.book)); err != nil {
+		return nil, err
+	}
+	return c.findSecrets(ctx, rc.pattern)
+}
+
+// applyRuleChange stores rules after confirmation, and re-encrypts what it can. Unmanaged namespaces
+// follow a change to "always": they gain the public keys in add, and lose those in remove.
+func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, add, remove []string, question string) error {
+	w := rc.request(r.book)
+	after := r.book.with(w.changes)
+	var plans []reencryption
+	var errs []error
+	for _, n := range namespaces {
+		next := after.recipientsOf(n.name, "")
+		var p reencryption
+		var err error
+		if n.sharing.Managed || next.Managed {
+			p, err = c.planManaged(ctx, r, n, next)
+		} else {
+			list := withoutStrings(uniqueStrings(n.knownRecipients(r), add), remove)
+			if err := checkRecipients(map[string]string{recipientsKey: strings.Join(list, " ")}); len(list) > 0 && err != nil {
+				return fmt.Errorf("nothing was changed: %s: %w", n.name, err)
+			}
+			p, err = c.planReencryption(ctx, r, n.without(func(s storedSecret) bool {
+				return s.label.isExactly(n.name, list) || s.label.exists() && add == nil && !s.label.mayInclude(remove)
+			}), list, add)
+		}
+		if err != nil {
+			return err
+		}
+		if errs = append(errs, p.leftError()); len(p.values) > 0 {
+			plans = append(plans, p)
+		}
+	}
+	if err := c.confirmReencryptions(ctx, plans, question); err != nil {
+		return err
+	}
+	result, err := c.submit(ctx, w)
+	if err != nil {
+		return err
+	}
+	c.printResult(result)
+	for _, p := range plans {
+		errs = append(errs, c.applyReencryption(ctx, p))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("the rules apply to new values, but a recipient must run \"confman reseal %s\" for the rest:\n%w",
+			shellQuote(rc.pattern), err)
+	}
+	return nil
+}
+
+// planManaged plans the re-encryption of a namespace that is or becomes managed, for the recipients
+// next. If that ends its last rule, they replace its list, which any writer may have edited.
+func (c *cli) planManaged(ctx context.Context, r roster, n secretNamespace, next recipientList) (reencryption, error) {
+	keys := next.publicKeys()
+	p, err := c.planReencryption(ctx, r, n.without(func(s storedSecret) bool { return s.label.isExactly(n.name, keys) }), keys, keys)
+	if p.resetsList = !next.Managed; p.resetsList {
+		p.values[recipientsKey] = strings.Join(keys, " ")
+		p.notes = append(p.notes, fmt.Sprintf(`%s has no rule left, so its only recipients are those of "always": %s`,
+			n.name, cmp.Or(r.describeAll(keys), "nobody")))
+	}
+	return p, err
+}
+
+// printRules lists the sharing rules. A user who cannot read confman.names sees those of namespaces.
+func printRules(book addressBook, namespaces []secretNamespace) error {
+	names := grouping{}
+	for _, rule := range book.rules() {
+		names.add(rule.pattern, rule.name)
+	}
+	for _, key := range book.publicKeys(alwaysRecipient) {
+		names.add("*", cmp.Or(book.nameOf(key), abbreviateKey(key)))
+	}
+	for _, n := range namespaces {
+		for _, r := range n.sharing.Recipients {
+			for _, pattern := range r.Rules {
+				if book == nil {
+					names.add(pattern, cmp.Or(r.Name, abbreviateKey(r.PublicKey)))
+				}
+			}
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	if len(namespaces) > 0 {
+		fmt.Println()
+	}
+	w := newTable("RULE\tRECIPIENTS")
+	for _, pattern := range slices.Sorted(maps.Keys(names)) {
+		fmt.Fprintf(w, "%s\t%s\n", pattern, strings.Join(uniqueStrings(names[pattern]), ", "))
+	}
+	return w.Flush()
+}
+
+// secretsCmd is "confman secrets".
+type secretsCmd struct {
+	*cli
+	json bool
+}
+
+func (c *secretsCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print one JSON object per secret")
+}
+
+func (c *secretsCmd) check(args []string) error { return checkPatterns(append(args, "*")[0]) }
+
+func (c *secretsCmd) run(ctx context.Context, args []string) error {
+	pattern := append(args, "*")[0]
+	secrets, err := c.listSecrets(ctx, pattern)
+	if err != nil {
+		return err
+	}
+	if err := c.checkNamespaceExists(ctx, pattern); err != nil { // a typo must not pass the check
+		return err
+	}
+	user, err := c.whoami(ctx)
+	if err != nil {
+		return err
+	}
+
+	rows, counts := "", map[stableCode]int{}
+	for _, s := range secrets {
+		setAt, texts := "unknown", []string(nil)
+		if at, err := time.Parse(time.RFC3339, *cmp.Or(s.SetAt, new(""))); err == nil {
+			setAt = formatLocalMinute(at)
+		}
+		for _, f := range s.Findings {
+			texts = append(texts, f.Text)
+			counts[f.Code]++
+		}
+		rows += fmt.Sprintf("%s\t%s\t%s\t%s\n", s.Namespace, s.Key, setAt, cmp.Or(strings.Join(texts, "; "), "-"))
+	}
+	switch {
+	case len(secrets) == 0:
+		warnf("no secrets found")
+	case c.json:
+		for i := range secrets { // not null
+			secrets[i].Findings = append([]finding{}, secrets[i].Findings...)
+		}
+		err = printJSONLines(secrets...)
+	default:
+		w := newTable("NAMESPACE\tKEY\tLAST SET\tNEEDS ATTENTION")
+		fmt.Fprint(w, rows)
+		err = w.Flush()
+	}
+
+	if strings.Contains(pattern, "*") && !(caller{grants: user.Grants}).canEverywhere(reader) {
+		warnf("could not check the namespaces that your API key cannot read")
+	}
+	for _, code := range slices.Sorted(maps.Keys(counts)) {
+		warnf("%d secret(s) %s", counts[code], cmp.Or(findingAdvice[code], "need attention"))
+	}
+	if delete(counts, codeUnchecked); len(counts) > 0 && err == nil {
+		return exitStatus(1)
+	}
+	return err
+}
+
+var findingAdvice = map[stableCode]string{
+	codeCannotDecrypt:    `lack a recipient; have one who can decrypt them run "confman reseal", or "confman share" for a key of "always"`,
+	codeRotate:           `must be rotated; change each at its source, then run "confman set NS -secret KEY"`,
+	codeUnnamedRecipient: `have a recipient without a name; unshare it, or run "confman set confman.names NAME=age1..."`,
+	codeForeign:          "belong to another namespace; copy them from there, set them again or delete them",
+	codeUnchecked:        `could not be checked, because they have no label; "confman reseal" adds one`,
+}
