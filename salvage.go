@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,9 @@ func salvage(dir, name string, stdout io.Writer) error {
 		return err
 	case log.Size() == 0: // bbolt would initialize it, and the snapshot would pass for the whole state
 		return fmt.Errorf("the Raft log in %s has been truncated; try another node or an earlier backup", dir)
+	}
+	if name == "-" {
+		return usageErrorf("cannot write a backup to standard output")
 	}
 	dir, err1 := filepath.Abs(resolveSymlinks(dir))
 	path, err2 := filepath.Abs(resolveSymlinks(name))
@@ -57,12 +61,15 @@ func salvage(dir, name string, stdout io.Writer) error {
 		return err
 	}
 	defer func() { st.db.Close() }() // restoring a snapshot replaces st.db
-	term, index, err := replayRaftFiles(st)
-	if err != nil {
-		return fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, strings.ReplaceAll(err.Error(), work, dir))
+	term, index, damage := replayRaftFiles(st)
+	if damage != nil {
+		damage = fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, strings.ReplaceAll(damage.Error(), work, dir))
 	}
 	if st.applied().Revision == 0 {
-		return fmt.Errorf("%s holds no changes; try another node or an earlier backup", dir)
+		return cmp.Or(damage, fmt.Errorf("%s holds no changes; try another node or an earlier backup", dir))
+	}
+	if damage != nil { // what precedes the damage may be all there is, but must not pass for complete
+		name += ".partial"
 	}
 
 	state, h, err := st.copyState()
@@ -76,6 +83,9 @@ func salvage(dir, name string, stdout io.Writer) error {
 	})
 	if err != nil {
 		return err
+	}
+	if damage != nil {
+		return fmt.Errorf("%w; %s has only the changes through revision %d", damage, name, h.revision)
 	}
 	_, err = fmt.Fprintf(stdout, "revision %d is in %s; the log ends at term %d, index %d\n"+
 		"Restore the backup with the highest term, or if the terms are equal, the highest index.\n"+
