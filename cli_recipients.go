@@ -288,7 +288,11 @@ func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error)
 // of public keys, or a ciphertext that is encrypted to someone who is not a recipient.
 func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []difference) error {
 	var lists, secrets []difference
+	var copied []string
 	for _, d := range changes {
+		if !w.isBatch() {
+			copied = append(copied, d.Key)
+		}
 		switch {
 		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
 		case isEncrypted(d.To.Value):
@@ -297,6 +301,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 			lists = append(lists, d)
 		}
 	}
+	warnDirectRuleChange(w.ns, copied)
 	if lists == nil && secrets == nil {
 		return nil
 	}
@@ -333,10 +338,13 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	if err != nil {
 		return err
 	}
-	readmitted := grouping{}
+	readmitted, excluded := grouping{}, grouping{}
 	for _, d := range secrets {
 		l := readLabel(d.To.Value)
 		if l.exists() {
+			if missing := slices.DeleteFunc(recipients.publicKeys(), l.has); recipients.Managed && len(missing) > 0 {
+				excluded.add(r.describeAll(missing), d.Key)
+			}
 			if outside := l.outside(current); len(outside) > 0 {
 				readmitted.add(r.describeFingerprints(outside, history)+" can", d.Key)
 			}
@@ -352,6 +360,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 		}
 	}
 	printNotes(readmitted.lines("%s decrypt %s after this change, without being a recipient of " + w.ns))
+	printNotes(excluded.lines(`%s cannot decrypt %s after this change, until a recipient runs "confman reseal ` + w.ns + `"`))
 	return nil
 }
 

@@ -544,7 +544,9 @@ func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
 	if !isPattern {
 		namespaces[0], err = c.readSecrets(ctx, pattern)
 	} else if err = checkPatterns(pattern); err == nil {
-		namespaces, err = c.findSecrets(ctx, pattern)
+		if err = c.checkNamespaceExists(ctx, pattern); err == nil {
+			namespaces, err = c.findSecrets(ctx, pattern)
+		}
 	}
 	if err != nil {
 		return err

@@ -35,11 +35,13 @@ func isKeyAsName(name string) bool {
 }
 
 func (c *shareCmd) check(args []string) error {
+	if len(args) > 0 && (c.always || strings.Contains(args[0], ",")) {
+		if err := checkPatterns(args[0]); err != nil {
+			return err
+		}
+	}
 	if len(args) < 2 {
 		return c.rejectFlags("when listing recipients", "m", "message", "always")
-	}
-	if err := checkPatterns(args[0]); c.always && err != nil {
-		return err
 	}
 	name, keys := args[1], args[2:]
 	if strings.HasPrefix(name, "age1") {
@@ -48,7 +50,7 @@ func (c *shareCmd) check(args []string) error {
 	if isKeyAsName(name) {
 		return errPrivateKeyAsName
 	}
-	if isReservedName(name) || c.always && name == alwaysRecipient {
+	if isReservedName(name) || name == recipientsKey || name == rulesKey || c.always && name == alwaysRecipient {
 		return fmt.Errorf("invalid name: %q is reserved", name)
 	}
 	if err := checkKey(name); err != nil {
@@ -73,6 +75,12 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
+	}
+	switch {
+	case c.always && !r.isUnrestrictedAdmin():
+		return errRulesNeedAdmin
+	case name == alwaysRecipient && r.book.rules() != nil: // saving the name would add a rule for *
+		return errors.New(`"always" is the sharing rule for every namespace; use another name, or "confman share -always '*' NAME age1..."`)
 	}
 	keys := uniqueStrings(splitRecipients(strings.Join(newKeys, " ")))
 	var abbreviated []string
@@ -336,7 +344,8 @@ func withShareHint(ns string, err error) error {
 	if keyErr != nil {
 		return err
 	}
-	return fmt.Errorf("%w; ask a recipient to run: confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
+	return fmt.Errorf("%w; ask a recipient (under sharing rules, an unrestricted admin, with -always) to run: "+
+		"confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
 }
 
 // "confman unshare" removes a recipient. It exits with 0 only if no current secret is encrypted to
@@ -655,7 +664,7 @@ type revertedValues struct {
 }
 
 // loadRevertedValues returns the scheduled reverts in the namespaces that match a pattern.
-func (c *unshareCmd) loadRevertedValues(ctx context.Context, pattern string) (all []revertedValues, err error) {
+func (c *cli) loadRevertedValues(ctx context.Context, pattern string) (all []revertedValues, err error) {
 	reverts, err := c.listPendingReverts(ctx)
 	if err != nil {
 		return nil, err
@@ -748,7 +757,7 @@ func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) err
 		}
 	}
 	removeNames := func() {
-		if _, err := c.submit(ctx, book.write(m.names)); err != nil {
+		if _, err := c.writeSettings(ctx, book.write(m.names)); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", namesNamespace, err))
 		}
 	}

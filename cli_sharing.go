@@ -53,6 +53,7 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	for _, ch := range w.changes {
 		values[ch.Key] = ch.Value
 	}
+	warnDirectRuleChange(w.ns, slices.Collect(maps.Keys(values)))
 	hasSecret := slices.ContainsFunc(slices.Collect(maps.Values(values)), func(v *string) bool { return v != nil && isEncrypted(*v) })
 	if !hasSecret && values[recipientsKey] == nil {
 		return
@@ -78,6 +79,14 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	}
 }
 
+// warnDirectRuleChange warns about a command that changes rules like any other setting.
+func warnDirectRuleChange(ns string, keys []string) {
+	if ns == namesNamespace && slices.ContainsFunc(keys, isSharingRule) {
+		warnf(`unlike "share -always" and "unshare -always", this re-encrypts nothing and resets no %s; `+
+			`review "confman share", then run "confman reseal '*'"`, recipientsKey)
+	}
+}
+
 // errManaged explains why share or unshare cannot change a managed namespace. It names the rules
 // that list one of the public keys, or else all of them.
 func (n secretNamespace) errManaged(command, name string, keys []string) error {
@@ -93,6 +102,8 @@ func (n secretNamespace) errManaged(command, name string, keys []string) error {
 	return fmt.Errorf(`sharing rules decide the recipients of %s; an unrestricted admin can run "confman %s -always %s %s"`,
 		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellQuote(name))
 }
+
+var errRulesNeedAdmin = errors.New("only an admin of all namespaces may change sharing rules")
 
 func (r roster) isUnrestrictedAdmin() bool { return caller{grants: r.user.Grants}.canEverywhere(admin) }
 
@@ -119,6 +130,11 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 	namespaces, err := c.prepareRuleChange(ctx, r, rc)
 	if err != nil {
 		return err
+	}
+	for _, key := range withoutStrings(keys, r.book.publicKeys(name)) {
+		if owner := r.book.nameOf(key); owner != "" && owner != name {
+			warnf("public key %s is already listed as %s", abbreviateKey(key), owner)
+		}
 	}
 	after := r.book.with(rc.request(r.book).changes)
 	if r.book.rules() == nil && after.rules() != nil { // until now, any writer of confman.names could add to "always"
@@ -181,8 +197,12 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	if err != nil {
 		return err
 	}
+	if !r.isUnrestrictedAdmin() {
+		return errRulesNeedAdmin
+	}
 	rc := ruleChange{pattern, map[string][]string{}}
 	var removed []string // from "always"
+	var lost []string    // from any rule
 	for _, p := range splitPatterns(pattern) {
 		key := sharingRuleKey(p, name)
 		stored := r.book.publicKeys(key)
@@ -192,15 +212,24 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 			}
 			rc.lists[key] = withoutStrings(stored, removed)
 		}
-		if len(rc.lists[key]) == len(stored) && r.isUnrestrictedAdmin() {
+		if len(rc.lists[key]) == len(stored) {
 			return fmt.Errorf(`%s has no rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
 		}
+		lost = uniqueStrings(lost, withoutStrings(stored, rc.lists[key]))
 	}
 	namespaces, err := c.prepareRuleChange(ctx, r, rc)
 	if err != nil {
 		return err
 	}
 	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
+	after := r.book.with(rc.request(r.book).changes)
+	for _, rule := range append(after.rules(), sharingRule{"*", alwaysRecipient, after.publicKeys(alwaysRecipient)}) {
+		overlaps := func(p string) bool { return patternsOverlap(p, rule.pattern) }
+		if containsAny(rule.keys, lost) && slices.ContainsFunc(splitPatterns(pattern), overlaps) {
+			warnf(`%s can still decrypt through the rule for %s in %s; "confman unshare '*' %s" removes every rule`,
+				name, rule.name, rule.pattern, shellQuote(name))
+		}
+	}
 	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, name)
 	return c.applyRuleChange(ctx, r, rc, namespaces, nil, removed, fmt.Sprintf("remove the rule for %s in %s?", name, pattern))
 }
@@ -208,9 +237,6 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 // prepareRuleChange checks that the server would accept a change, and returns the namespaces that it
 // concerns.
 func (c *cli) prepareRuleChange(ctx context.Context, r roster, rc ruleChange) ([]secretNamespace, error) {
-	if !r.isUnrestrictedAdmin() {
-		return nil, errors.New("only an admin of all namespaces may change sharing rules")
-	}
 	if _, err := c.preview(ctx, rc.request(r.book)); err != nil {
 		return nil, err
 	}
@@ -246,10 +272,17 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 			plans = append(plans, p)
 		}
 	}
+	reverts, err := c.loadRevertedValues(ctx, rc.pattern)
+	if err != nil {
+		return err
+	}
+	for _, revert := range reverts {
+		errs = append(errs, revert.checkRuleChange(r.book, after, removal{plans: plans, keys: remove}))
+	}
 	if err := c.confirmReencryptions(ctx, plans, question); err != nil {
 		return err
 	}
-	result, err := c.submit(ctx, w)
+	result, err := c.writeSettings(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -260,6 +293,26 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("the rules apply to new values, but a recipient must run \"confman reseal %s\" for the rest:\n%w",
 			shellQuote(rc.pattern), err)
+	}
+	return nil
+}
+
+// checkRuleChange returns an error if a revert may restore a value that disregards new rules.
+func (revert revertedValues) checkRuleChange(before, after addressBook, m removal) error {
+	ns := revert.Namespace
+	next := after.recipientsOf(ns, "")
+	isManaged := next.Managed || before.recipientsOf(ns, "").Managed
+	for _, key := range slices.Sorted(maps.Keys(revert.earlier)) {
+		isOutdated := func(value *string) bool {
+			if !isManaged {
+				return m.keys != nil && m.isReadmittedBy(ns, key, value)
+			}
+			return value != nil && isEncrypted(*value) && !readLabel(*value).isExactly(ns, next.publicKeys())
+		}
+		if !m.changes(ns, key) && slices.ContainsFunc(revert.earlier[key], isOutdated) {
+			return fmt.Errorf("%s: the revert of revision %d at %s may restore %s for the former recipients; reseal after it",
+				ns, revert.Revision, revert.localTime(), key)
+		}
 	}
 	return nil
 }

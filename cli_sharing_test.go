@@ -3,8 +3,10 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/go-json-experiment/json"
@@ -169,4 +171,43 @@ func TestFirstRuleAsks(t *testing.T) {
 	s.wantExit(1, "", "secrets shop", "no name for "+abbreviateKey(own))
 	s.wantExit(0, "", "unshare -always -y shop "+abbreviateKey(own))
 	s.wantExit(1, "", "get shop K", "other recipients")
+}
+
+// TestLastRuleResetsListAfterConflict edits the list between the removal of a namespace's last rule
+// and the re-encryption. That fails, but the edited list must not take effect.
+func TestLastRuleResetsListAfterConflict(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	s := newShell(t, adminKey, n)
+	spare, stranger := newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
+	s.wantExit(0, "", "share -always -y * spare "+spare)
+	s.wantExit(0, "", "share -always -y shop ana "+s.newAgeKey("key"))
+	s.wantExit(0, "hunter2", "set shop -secret K")
+
+	var writes atomic.Int32
+	proxy := newWriteProxy(t, n, false, func() {
+		if writes.Add(1) == 2 {
+			n.put(t, "shop", recipientsKey, stranger)
+		}
+	})
+	s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+	s.wantExit(1, "", "unshare -always -y shop ana", "shop changed before")
+	if got := n.get(t, "shop", recipientsKey).Value; got != spare {
+		t.Errorf("got the list %s, want %s", got, spare)
+	}
+}
+
+// TestAlwaysUnchecked checks the warning for a user who cannot read confman.names on a server of the
+// previous release, which has no route for recipients.
+func TestAlwaysUnchecked(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withAPIKey(sharingWriterKey, "writer", "admin", "Namespaces", []string{"shop"})).leader()
+	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/recipients") {
+			r.URL.Path = "/api/v1/unknown"
+		}
+	})
+	s := newShell(t, sharingWriterKey, proxy)
+	s.newAgeKey("key")
+	s.wantExit(0, "hunter2", "set shop -secret K", "could not check that the recipients of shop")
 }

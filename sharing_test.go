@@ -3,16 +3,20 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"net/http/httptest"
 	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
 	"github.com/go-json-experiment/json"
+	"github.com/hashicorp/raft"
 )
 
 const sharingWriterKey = "sharing-writer-0123456789abcdef"
@@ -342,5 +346,55 @@ func TestListSecrets(t *testing.T) {
 	}
 	if body := s.want(200, sharingWriterKey, "GET", "secrets", ""); strings.Contains(body, `"other"`) {
 		t.Errorf("listed a namespace that the API key cannot read: %s", body)
+	}
+}
+
+// TestBarrierAfterUnknownRuleWrite checks that the leader waits for a rule write that may still be
+// applied before it checks a secret, and only then.
+func TestBarrierAfterUnknownRuleWrite(t *testing.T) {
+	t.Parallel()
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	n := s.node
+	startInmemRaft(t, n, &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}, "b")
+	r := n.raft.Load()
+	eventually(t, waitTimeout, func() error {
+		if r.State() != raft.Leader {
+			return errors.New("no leader yet")
+		}
+		return nil
+	})
+	begin, _ := encodeCommands([]*command{{Op: opBegin, Deadline: time.Now().Add(waitTimeout).UnixNano()}})
+	if err := r.Apply(begin, 0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	n.leaderTerm.Store(r.CurrentTerm())
+
+	// Nothing serves proposals here, so a write that needs a barrier stops at proposing it.
+	needsBarrier := func(cmd *command, outcome error) bool {
+		checked := make(chan error, 1)
+		go func() {
+			c := &request{s: s, r: httptest.NewRequestWithContext(t.Context(), "PATCH", "/", nil), start: time.Now()}
+			_, done, err := s.guardSharing(c, cmd)
+			if err == nil {
+				done(outcome)
+			}
+			checked <- err
+		}()
+		select {
+		case <-n.proposals:
+			return true
+		case err := <-checked:
+			if err != nil {
+				t.Fatal(err)
+			}
+			return false
+		}
+	}
+	rule, secret := setCommand(namesNamespace, alwaysRecipient, "age1"), setCommand("prod", "K", armor.Header)
+	if needsBarrier(rule, nil) || needsBarrier(secret, errOutcomeUnknown) || needsBarrier(rule, errOutcomeUnknown) {
+		t.Fatal("got a barrier although no rule was in doubt")
+	}
+	if !needsBarrier(secret, nil) {
+		t.Error("a secret was checked against rules that may still change")
 	}
 }
