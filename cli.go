@@ -312,9 +312,9 @@ var commands = []subcommand{
 	{
 		name:     "programs",
 		group:    groupRun,
-		summary:  "List the applications that run with a namespace",
+		summary:  "List the application instances that run with a namespace",
 		usage:    []string{"NAMESPACE [flags]"},
-		examples: []example{{"programs web", "show each application's revision and state"}},
+		examples: []example{{"programs web", "show each instance's revision and state"}},
 		args:     arity{1, 1},
 		complete: completion{namespaces: 1},
 		new:      func(c *cli) action { return &programsCmd{cli: c} },
@@ -325,8 +325,8 @@ var commands = []subcommand{
 		summary: "Let someone decrypt secrets, or list who can",
 		usage:   []string{"[PATTERN]", "[-always] PATTERN NAME [PUBLIC-KEY...] [flags]"},
 		examples: []example{
-			{"share", "list the recipients of every namespace, and the rules"},
-			{"share -always '*-dev' ana age1...", "add a rule, which also covers later namespaces"},
+			{"share", "list the recipients of every namespace, and the sharing rules"},
+			{"share -always '*-dev' ana age1...", "add a sharing rule, for later namespaces too"},
 			{"share shop ana age1...", `add ana, who ran "confman -keygen age"`},
 			{"share 'shop-*' ana", "add a known recipient to several namespaces"},
 		},
@@ -341,8 +341,8 @@ var commands = []subcommand{
 		summary: "Remove a recipient and re-encrypt the secrets",
 		usage:   []string{"[-always] PATTERN NAME [flags]"},
 		examples: []example{
-			{"unshare '*' ana", "remove ana and her rules; she can still decrypt old revisions"},
-			{"unshare -always '*-dev' ana", "remove one rule"},
+			{"unshare '*' ana", "remove ana and her sharing rules; she can still decrypt old revisions"},
+			{"unshare -always '*-dev' ana", "remove one sharing rule"},
 		},
 		args:     arity{2, 2},
 		shared:   yesFlag | commentFlag,

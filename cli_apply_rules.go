@@ -112,7 +112,7 @@ func (c *applyCmd) warnStoredViolations(ctx context.Context, set *ruleSet, value
 		for _, key := range slices.Sorted(maps.Keys(values)) {
 			text, violated := set.violatedRule(key, values[key].Value, c.rules.compile)
 			if violated && values[key].Value != redactedValue {
-				warnf("%s keeps a value that violates the new rules: %s", ns, set.violationMessage(key, text))
+				warnf("%s keeps a value that violates the new validation rules: %s", ns, set.violationMessage(key, text))
 			}
 		}
 	}

@@ -196,7 +196,7 @@ func (c *cli) followRollouts(ctx context.Context, releases []release) error {
 			r.warnUnchecked(releases[i].ns)
 		}
 		if c.rollback && slices.ContainsFunc(rollouts, func(r rollout) bool { return r.waiting != nil }) {
-			warnf("-rollback does not cover the programs that are still waiting; use a longer -wait")
+			warnf("-rollback does not cover the instances that are still waiting; use a longer -wait")
 		}
 		return nil
 	}
@@ -207,11 +207,11 @@ func (c *cli) followRollouts(ctx context.Context, releases []release) error {
 		c.revert != "" && slices.ContainsFunc(rollouts, rollout.isHarmful):
 		return c.rollBack(ctx, releases, failure)
 	case slices.ContainsFunc(rollouts, rollout.hasExited):
-		return fmt.Errorf(`%w; "confman run" does not restart a program that exits with 0`, failure)
+		return fmt.Errorf(`%w; "confman run" does not restart an application that exits with 0`, failure)
 	case hasFailed:
-		return fmt.Errorf("%w; failed programs keep their previous settings", failure)
+		return fmt.Errorf("%w; failed instances keep their previous settings", failure)
 	case c.rollback:
-		return fmt.Errorf("%w; not rolled back, because the programs that remain have not failed", failure)
+		return fmt.Errorf("%w; not rolled back, because the instances that remain have not failed", failure)
 	}
 	return failure
 }
@@ -589,7 +589,7 @@ func formatProgramNames(programs []runningProgram) string {
 }
 
 func unreadNodesMessage(nodes []string) string {
-	return "cannot list the programs connected to " + strings.Join(nodes, ", ")
+	return "cannot list the instances connected to " + strings.Join(nodes, ", ")
 }
 
 func (p runningProgram) sameRun(other runningProgram) bool {

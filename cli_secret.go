@@ -492,7 +492,7 @@ func (r recipientSet) includesUser() bool {
 func (r recipientSet) check() error {
 	if len(r.keys) == 0 {
 		return fmt.Errorf(`%s has no recipients for secrets; run "confman -keygen age" to become the first, `+
-			`or add a rule with "confman share -always"`, r.ns)
+			`or add a sharing rule with "confman share -always"`, r.ns)
 	}
 	return nil
 }

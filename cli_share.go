@@ -651,7 +651,7 @@ func (m *removal) planNames(r roster) {
 		m.rules = r.book.with(r.book.write(m.names).changes)
 	default:
 		maps.DeleteFunc(m.names, func(key string, _ []string) bool { return decidesRecipients(key) })
-		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the rules %s", joinKeys(rules)))
+		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the sharing rules %s", joinKeys(rules)))
 	}
 }
 

@@ -141,10 +141,10 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 		for _, key := range r.book.publicKeys(alwaysRecipient) {
 			o := r.originIn(alwaysRecipient, key)
 			if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
-				return fmt.Errorf("nothing was changed: %s, %s, would be a recipient under every rule; review that without -y", r.describe(key), o)
+				return fmt.Errorf("nothing was changed: %s, %s, would be a recipient under every sharing rule; review that without -y", r.describe(key), o)
 			}
 			if !c.yes {
-				warnf("%s, %s, is a recipient under every rule", r.describe(key), o)
+				warnf("%s, %s, is a recipient under every sharing rule", r.describe(key), o)
 			}
 		}
 	}
@@ -175,7 +175,7 @@ func (c *shareCmd) adoptRecipients(ctx context.Context, r roster, rc ruleChange,
 				undecided = append(undecided, who)
 				continue
 			}
-			keep, err := promptYesNo(os.Stdin, who+", is in no rule. Keep them, with a rule for this namespace?", yesOrNo)
+			keep, err := promptYesNo(os.Stdin, who+", is in no sharing rule. Keep them, with a rule for this namespace?", yesOrNo)
 			if err != nil {
 				return err
 			}
@@ -185,7 +185,7 @@ func (c *shareCmd) adoptRecipients(ctx context.Context, r roster, rc ruleChange,
 		}
 	}
 	if undecided != nil {
-		return fmt.Errorf("nothing was changed, because these recipients are in no rule; unshare them, or decide on a terminal without -y:\n%s",
+		return fmt.Errorf("nothing was changed, because these recipients are in no sharing rule; unshare them, or decide on a terminal without -y:\n%s",
 			strings.Join(undecided, "\n"))
 	}
 	return nil
@@ -213,7 +213,7 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 			rc.lists[key] = withoutStrings(stored, removed)
 		}
 		if len(rc.lists[key]) == len(stored) {
-			return fmt.Errorf(`%s has no rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
+			return fmt.Errorf(`%s has no sharing rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
 		}
 		lost = uniqueStrings(lost, withoutStrings(stored, rc.lists[key]))
 	}
@@ -231,7 +231,7 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 		}
 	}
 	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, name)
-	return c.applyRuleChange(ctx, r, rc, namespaces, nil, removed, fmt.Sprintf("remove the rule for %s in %s?", name, pattern))
+	return c.applyRuleChange(ctx, r, rc, namespaces, nil, removed, fmt.Sprintf("remove the sharing rule for %s in %s?", name, pattern))
 }
 
 // prepareRuleChange checks that the server would accept a change, and returns the namespaces that it
@@ -291,7 +291,7 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		errs = append(errs, c.applyReencryption(ctx, p))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("the rules apply to new values, but a recipient must run \"confman reseal %s\" for the rest:\n%w",
+		return fmt.Errorf("the sharing rules apply to new values, but a recipient must run \"confman reseal %s\" for the rest:\n%w",
 			shellQuote(rc.pattern), err)
 	}
 	return nil
@@ -324,7 +324,7 @@ func (c *cli) planManaged(ctx context.Context, r roster, n secretNamespace, next
 	p, err := c.planReencryption(ctx, r, n.without(func(s storedSecret) bool { return s.label.isExactly(n.name, keys) }), keys, keys)
 	if p.resetsList = !next.Managed; p.resetsList {
 		p.values[recipientsKey] = strings.Join(keys, " ")
-		p.notes = append(p.notes, fmt.Sprintf(`%s has no rule left, so its only recipients are those of "always": %s`,
+		p.notes = append(p.notes, fmt.Sprintf(`%s has no sharing rule left, so its only recipients are those of "always": %s`,
 			n.name, cmp.Or(r.describeAll(keys), "nobody")))
 	}
 	return p, err

@@ -273,7 +273,7 @@ func keygenAge(w io.Writer) error {
 		return err
 	}
 	if created != "" || isTerminal(os.Stderr) {
-		warnf("to decrypt the secrets in NS, ask one of its recipients to run: confman share NS YOUR-NAME %s", keys[0])
+		warnf("to decrypt secrets, ask an admin to run: confman share -always PATTERN YOUR-NAME %s", keys[0])
 	}
 	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
 	return err

@@ -282,7 +282,7 @@ func TestWaitDuringSplay(t *testing.T) {
 	send(`{"id":"a","revision":1,"seen":1,"state":"waiting","reason":"api@srv1 has failed","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "pending: api@srv3; api@srv3 is waiting: api@srv1 has failed", "set", ns, "LEVEL=queued", "-wait", "1s")
 	send(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
-	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed programs keep", "set", ns, "LEVEL=5", "-wait", "1m")
+	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed instances keep", "set", ns, "LEVEL=5", "-wait", "1m")
 	if _, out := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(out, "restarts: api@srv3") {
 		t.Errorf("on a terminal: got %q, want a preview of the restart", out)
 	}

@@ -59,7 +59,7 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 	}
 	for _, name := range targets {
 		if !c.caller.can(admin, name) {
-			return nil, errForbidden.quotef("%s has rules for %s, so changing it requires the admin role there too",
+			return nil, errForbidden.quotef("%s has validation rules for %s, so changing it requires the admin role there too",
 				cmd.NS, truncate(name, 140))
 		}
 	}
@@ -68,7 +68,7 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 	// caller evade rules that they cannot change.
 	binding := bindingRules(c.caller, cmd.NS, sets)
 	if hasRules && own == nil && len(binding) > 0 {
-		const detail = "adding %s would exempt %s from the rules in %s, which this API key may not change; " +
+		const detail = "adding %s would exempt %s from the validation rules in %s, which this API key may not change; " +
 			"use one that may"
 		return nil, errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
 	}
@@ -169,7 +169,7 @@ func checkRuleEntry(ns, key, value string, cache *ruleCache) (violations, notes 
 		}
 		if slices.Contains(targets, ns) {
 			violations = append(violations,
-				rulesKey+" must not name "+ns+" itself, because its keys are the rules")
+				rulesKey+" must not name "+ns+" itself, because its keys are validation rules")
 		}
 	}
 	if !isRule(key) {
@@ -179,7 +179,7 @@ func checkRuleEntry(ns, key, value string, cache *ruleCache) (violations, notes 
 	if err := cache.compile(value).err; err != nil {
 		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
 	} else if hint != "" {
-		notes = append(notes, fmt.Sprintf("the rule for %s is a regular expression; %s", truncate(key, 100), hint))
+		notes = append(notes, fmt.Sprintf("the validation rule for %s is a regular expression; %s", truncate(key, 100), hint))
 	}
 	return violations, notes
 }
@@ -226,9 +226,9 @@ func (s *server) ruleNotes(ns string) []string {
 		return nil
 	}
 
-	note := fmt.Sprintf("%d rules now apply to ", set.count)
+	note := fmt.Sprintf("%d validation rules now apply to ", set.count)
 	if set.count == 1 {
-		note = "1 rule now applies to "
+		note = "1 validation rule now applies to "
 	}
 	if covered == nil {
 		return []string{note + strings.Join(set.targets, " ") + ", but no such namespace exists yet"}
@@ -450,16 +450,16 @@ func (set *ruleSet) isTooLarge(key, value string) bool {
 
 // uncheckedNote describes a value for which isTooLarge is true.
 func (set *ruleSet) uncheckedNote(key, value string) string {
-	return fmt.Sprintf("%s was not checked against its rule in %s: the value has %d bytes, over the limit of %d",
+	return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, over the limit of %d",
 		truncate(key, 100), set.ns, len(value), maxRuleBytes)
 }
 
 // violationMessage describes a violated rule. It never includes the value.
 func (set *ruleSet) violationMessage(key, text string) string {
 	if hint := rangeHint(text); hint != "" {
-		return fmt.Sprintf("%s must match the regular expression %s (rule in %s; %s)", truncate(key, 100), text, set.ns, hint)
+		return fmt.Sprintf("%s must match the regular expression %s (validation rule in %s; %s)", truncate(key, 100), text, set.ns, hint)
 	}
-	return fmt.Sprintf("%s must be %s (rule in %s)", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
+	return fmt.Sprintf("%s must be %s (validation rule in %s)", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
 }
 
 // The notations that people try for a range. A bound may have digit separators or a unit.
@@ -536,10 +536,10 @@ var (
 func parseRule(text string) (*rule, error) {
 	r := &rule{size: ruleOverhead + 2*len(text)}
 	if isEncrypted(text) {
-		return r, errors.New("is a secret, but a rule cannot be encrypted")
+		return r, errors.New("is a secret, but a validation rule cannot be encrypted")
 	}
 	if len(text) > maxRuleBytes {
-		return r, fmt.Errorf("is %d bytes long, over the limit of %d for a rule", len(text), maxRuleBytes)
+		return r, fmt.Errorf("is %d bytes long, over the limit of %d for a validation rule", len(text), maxRuleBytes)
 	}
 	if bounds := rangePattern.FindStringSubmatch(text); bounds != nil {
 		lo, _ := new(big.Rat).SetString(bounds[1])

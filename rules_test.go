@@ -248,11 +248,11 @@ func TestRulesEnforced(t *testing.T) {
 	s.mustRun("set", "ruled-web", "LEVEL=old", "POOL=20")
 	code, out, log := s.run("", "set", "ruled.rules",
 		"RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
-	want := "confman: 3 rules now apply to ruled-web; existing values that violate a rule are kept: LEVEL in ruled-web\n"
+	want := "confman: 3 validation rules now apply to ruled-web; existing values that violate a rule are kept: LEVEL in ruled-web\n"
 	if code != 0 || benignNotes.ReplaceAllString(log, "") != want {
 		t.Errorf("setting rules: got exit status %d, %s%s, want %q", code, out, log, want)
 	}
-	const violation = "POOL must be 1..100 (rule in ruled.rules); nothing was changed\n"
+	const violation = "POOL must be 1..100 (validation rule in ruled.rules); nothing was changed\n"
 	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty")
 	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty", "-revert", "1h")
 	s.mustFail(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")

@@ -48,9 +48,9 @@ type runOptions struct {
 func (c *runCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.options.once, "once", false, "treat the command as a job: run it once and ignore changes")
 	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP or none, instead of restarting")
-	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
+	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of instances by a random delay up to this `duration`")
 	c.options.probation = probationPeriod
-	f.Var((*durationFlag)(&c.options.probation), "healthy", "count a service as running once it has stayed up for this `duration` (default 10s)")
+	f.Var((*durationFlag)(&c.options.probation), "healthy", "probation: a service is running once it has stayed up for this `duration` (default 10s)")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
 	f.BoolVar(&c.options.rolling, "rolling", false, "give a change to one instance first, and to no other if that one fails")
@@ -123,7 +123,7 @@ func (c *runCmd) checkFileFlags(hasCommand bool) error {
 	case c.delivery.files == nil && !hasCommand:
 		return errTooFewArgs
 	case c.delivery.files == nil && noSignal:
-		return errors.New("-signal none needs -file, because the variables of a running program cannot change")
+		return errors.New("-signal none needs -file, because the variables of a running application cannot change")
 	case c.delivery.files == nil:
 		return c.rejectFlags("without -file", "mode", "validate")
 	case c.hasFlag("validate") && strings.TrimSpace(c.options.files.validator) == "":

@@ -147,7 +147,7 @@ func (e signalError) reraise(isInit bool) error {
 //
 // A nil *jobDetector never detects a job.
 type jobDetector struct {
-	reason string // completes "the program ..."; empty while the child may be a service
+	reason string // completes "the application ..."; empty while the child may be a service
 
 	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
 	inputArrived func() bool // set if stdin is a pipe or a socket

@@ -640,7 +640,7 @@ func TestRunGuess(t *testing.T) {
 				svc.stop(7)
 				return
 			}
-			svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the program %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.reason))
+			svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the application %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.reason))
 			svc.waitForStderr("-splay 0s")
 			writeFile(t, filepath.Join(svc.cmd.Dir, "gone"), "")
 			svc.waitForExit(3)

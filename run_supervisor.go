@@ -194,7 +194,7 @@ func (s *supervisor) run() error {
 			}
 			return nil
 		case failedProbation:
-			warnf("the program failed with %v within %v of receiving %s; using the previous settings until the next change",
+			warnf("the application failed with %v within %v of receiving %s; using the previous settings until the next change",
 				err, s.probation, s.reject(err.Error()))
 		default:
 			return err
@@ -216,7 +216,7 @@ const reasonExited = "exited with status 0"
 // reportEarlyExit reports the failure of a service that has exited with status 0 on probation. It is
 // not restarted, so a rollout would otherwise only see it disappear.
 func (s *supervisor) reportEarlyExit() {
-	warnf("the program exited with status 0 within %v of receiving %s; reporting the change as failed",
+	warnf("the application exited with status 0 within %v of receiving %s; reporting the change as failed",
 		s.probation, s.reject(reasonExited))
 	s.updateTimer, s.queued = nil, false
 	s.watcher.finish(s.newReports())
@@ -286,7 +286,7 @@ func (s *supervisor) supervise() {
 			s.phase, s.interruptTimer, s.missedChange = phaseRunning, nil, false
 			s.update(false)
 		case <-s.killTimer:
-			s.notices.add("killing the program, which is still running %v after SIGTERM; raise -kill to wait longer", s.killTimeout)
+			s.notices.add("killing the application, which is still running %v after SIGTERM; raise -kill to wait longer", s.killTimeout)
 			s.child.signal(syscall.SIGKILL)
 		case <-s.ticker:
 			s.detector.check()
@@ -427,10 +427,10 @@ func (s *supervisor) apply() {
 	}
 
 	s.mustRetry = false
-	action := "restarting the program"
+	action := "restarting the application"
 	switch {
 	case s.reloadSignal != 0:
-		action = "signaling the program"
+		action = "signaling the application"
 	case s.inPlace:
 		action = "updating the files"
 	case s.detector != nil && !s.restarted:
@@ -476,7 +476,7 @@ func (s *supervisor) findStaleVariables() {
 	if s.child == nil || s.client.delivery.files == nil {
 		return
 	}
-	const format = "the program gets these variables only at its next start: %s"
+	const format = "the application gets these variables only at its next start: %s"
 	all := changedNames(s.started.commandEnv(), s.current.commandEnv())
 	if all != nil {
 		s.notices.add(format, shellJoin(all))
@@ -576,7 +576,7 @@ func (s *supervisor) flushNotices() {
 // warnDeferredChange warns, once per change, that a job is running with outdated settings.
 func (s *supervisor) warnDeferredChange() {
 	if s.deferredChange && !s.latest.sameOutput(s.current) {
-		warnf("%s changed, but the program %s and will not be restarted; use -splay 0s to restart it on every change",
+		warnf("%s changed, but the application %s and will not be restarted; use -splay 0s to restart it on every change",
 			s.latest.describeChange(s.current, s.namespaces), s.detector.reason)
 	}
 	s.deferredChange = false

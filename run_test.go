@@ -222,7 +222,7 @@ func TestRunProbation(t *testing.T) {
 	t.Run("exit 0 without a rollback", func(t *testing.T) {
 		s, _ := start(t, "healthy-stays", "1h")
 		n.waitForState(t, "healthy-stays", stateStarting)
-		s.mustFailRollout("does not restart a program", "set", "healthy-stays", "LEVEL=quit")
+		s.mustFailRollout("does not restart an application", "set", "healthy-stays", "LEVEL=quit")
 	})
 	t.Run("a later change fails", func(t *testing.T) {
 		s, svc := start(t, "healthy-overlap", "1h")

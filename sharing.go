@@ -100,7 +100,7 @@ func (s *server) checkSharing(c *request, cmd *command) (notes []string, err err
 	}
 	if _, err = s.node.proposeInternal(&command{Op: opShare}); errors.Is(err, errOutcomeUnknown) {
 		s.sharingInDoubt.Store(true)
-		err = errUnavailable.errorf("timed out before the rule was stored, so nothing was changed; try again")
+		err = errUnavailable.errorf("timed out before the sharing rule was stored, so nothing was changed; try again")
 	}
 	return notes, err
 }
@@ -143,7 +143,7 @@ func (v *view) checkRuleChanges(who caller, cmd *command) (isFirst bool, err err
 	}
 	for r := range v.entries(namesNamespace, sharingRulePrefix, "") {
 		if !v.enforcesSharing() {
-			return false, errConflict.quotef("%s was stored in %s by %s before rules were enforced; delete it first",
+			return false, errConflict.quotef("%s was stored in %s by %s before sharing rules were enforced; delete it first",
 				truncate(r.name(), 200), namesNamespace, r.entry().UpdatedBy)
 		}
 	}
@@ -163,7 +163,7 @@ func (b addressBook) validateRules() error {
 	var classic, postQuantum []sharingRule
 	for _, r := range rules {
 		if _, err := parseRecipients(strings.Join(r.keys, " ")); err != nil {
-			return errInvalidValue.quotef("the rule for %s in %s must hold only public keys (age1...)", truncate(r.name, 100), r.pattern)
+			return errInvalidValue.quotef("the sharing rule for %s in %s must hold only public keys (age1...)", truncate(r.name, 100), r.pattern)
 		}
 		for _, key := range r.keys {
 			if strings.HasPrefix(key, "age1pq1") {
@@ -175,7 +175,7 @@ func (b addressBook) validateRules() error {
 	}
 	for _, q := range postQuantum {
 		if i := slices.IndexFunc(classic, func(r sharingRule) bool { return patternsOverlap(q.pattern, r.pattern) }); i >= 0 {
-			return errInvalidValue.quotef("the rules for %s and %s would mix post-quantum and classic public keys in one namespace",
+			return errInvalidValue.quotef("the sharing rules for %s and %s would mix post-quantum and classic public keys in one namespace",
 				q.pattern, classic[i].pattern)
 		}
 	}

@@ -263,7 +263,7 @@ func TestConsoleEditors(t *testing.T) {
 	open("NAME", "textarea")
 	p.fill("Value", "ABC")
 	p.press("Ctrl+Enter")
-	p.waitText("NAME must be [a-z]+ (rule in console.rules)", "#panel")
+	p.waitText("NAME must be [a-z]+ (validation rule in console.rules)", "#panel")
 	p.fill("Value", "xyz")
 
 	open("db/pool", "input[type=number][min='1'][max='100']")
@@ -310,7 +310,7 @@ func TestConsoleEditors(t *testing.T) {
 
 	p.visit("#/-/import/" + ns)
 	p.fill("Settings to import", "DB_POOL=many\n")
-	p.waitText("must be 1..100 (rule in console.rules)")
+	p.waitText("must be 1..100 (validation rule in console.rules)")
 }
 
 // TestConsoleConflict checks that concurrent edits are detected and that neither is lost silently.
