@@ -97,7 +97,12 @@ go() {
 	esac
 }
 `,
-	"docs/files.md":        singleNodeScript + "echo A=1 >.env\n",
+	// The docker stub prints what the example's container would, if Compose passes the variable on.
+	"docs/guide.md": `
+go() { :; }
+printf '#!/bin/sh\ngrep -q "environment:.*DB_POOL" ~/first-week/compose.yaml && printenv DB_POOL\n' >docker
+chmod +x docker
+`,
 	"docs/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	// One machine plays all three nodes. It has their addresses, copies of the system directories,
 	// and a systemctl stub that runs the unit as its user. "enable --now" and "disable --now" apply
