@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -20,6 +21,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -957,29 +959,39 @@ func TestConsoleLeaderKilled(t *testing.T) {
 }
 
 // TestConsoleUnknownOutcome checks that the web UI uses the audit log to determine the outcome of a
-// write that timed out.
+// write that timed out, both if it was applied and if it was not.
 func TestConsoleUnknownOutcome(t *testing.T) {
 	b := openBrowser(t)
-	c := startCluster(t, 3)
-	leader, followers := c.roles()
-	leader.put(t, "shop", "a", "1")
-	p := b.openSignedIn(leader, adminKey, "#/shop/a")
+	n := startCluster(t, 1).nodes[0]
+	n.put(t, "shop", "a", "1")
+	var deliver atomic.Bool
+	proxy := newNodeProxy(t, n)
+	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !isMutatingRequest(r.Method, r.URL.Query()) {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		if deliver.Load() {
+			proxy.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		w.Header().Set("Retry-After", "2")
+		w.WriteHeader(http.StatusGatewayTimeout)
+	}))
+	t.Cleanup(func() { gateway.Config.Close() }) // Close would wait for the event stream
+
+	p := b.openSignedIn(&node{url: gateway.URL, api: gateway.Listener.Addr().String()}, adminKey, "#/shop/a")
 	p.allowErrors("504", "ERR_")
 	p.fill("Value", "2")
 	p.review()
-	for _, f := range followers {
-		f.pause()
-	}
 	p.press("Ctrl+Enter")
 	p.waitText("Checking whether the change was saved")
-	p.waitText("No quorum", "#notices")
-	for _, f := range followers {
-		f.resume()
-	}
-	p.waitFor(`!$('dialog').open || $('dialog').innerText.includes('was not saved')`)
-	saved := p.evalString(`!$('dialog').open`) == "true"
-	if e := leader.get(t, "shop", "a"); (e.Value == "2") != saved {
-		t.Errorf("the web UI reports saved=%t, but the entry is %+v", saved, e)
+	p.waitFor(`$('dialog').innerText.includes('was not saved')`)
+
+	deliver.Store(true)
+	p.press("Ctrl+Enter")
+	p.waitFor(`!$('dialog').open`)
+	if e := n.get(t, "shop", "a"); e.Value != "2" || e.Version != 2 {
+		t.Errorf("the web UI reports that the change was saved, but the entry is %+v", e)
 	}
 }
 
