@@ -71,7 +71,7 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 		return errors.Join(append(errs, c.confirmAndWrite(ctx, w, ""))...)
 	}
 
-	// The server's part goes into the same revision. That is no rollback, so sharing rules apply to it.
+	// The server's part goes into the same revision. It is not a rollback, so sharing rules apply to it.
 	for _, d := range preview.Items {
 		ch := change{Key: d.Key}
 		if d.To != nil {

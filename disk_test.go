@@ -494,6 +494,7 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 		to.disk.free.Store(m.free)
 		to.ctx, to.stop = context.WithCancel(t.Context())
 		to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
+		to.network.rpcTransport.Store(unreachablePeers)
 		to.network.raftStarted.Store(true)
 		go to.network.acceptLoop()
 		if m.isOld {

@@ -738,12 +738,13 @@ func TestUnknownOutcome(t *testing.T) {
 		}
 	})
 
-	t.Run("body arrives too late", func(t *testing.T) {
+	// Its sender is still waiting, and so has drawn no conclusion. See also TestSlowBodyOfLostClient.
+	t.Run("body arrives late", func(t *testing.T) {
 		var sent []*rawConn
 		for i, n := range c.nodes {
 			conn := newRawConn(t, n)
-			conn.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("too-late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
-			if resp, err := conn.response(); err != nil || resp.status != http.StatusContinue { // the timeout has started
+			conn.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
+			if resp, err := conn.response(); err != nil || resp.status != http.StatusContinue { // the request has started
 				t.Fatal(resp, err)
 			}
 			sent = append(sent, conn)
@@ -751,7 +752,9 @@ func TestUnknownOutcome(t *testing.T) {
 		time.Sleep(c.requestTimeout() + 100*time.Millisecond)
 		for i, conn := range sent {
 			conn.write(put)
-			wantProblem(t, fmt.Sprintf("too-late-%d", i), conn, "unavailable")
+			if resp, err := conn.response(); err != nil || resp.status/100 != 2 {
+				t.Errorf("late-%d: got %v, %v; want success", i, resp, err)
+			}
 		}
 	})
 

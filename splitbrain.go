@@ -90,7 +90,7 @@ func (h *historyGuard) check(ctx context.Context, id string) error {
 	return conflict
 }
 
-// checkCaller checks the sender of a Raft RPC, which would not notice by itself that it is too old.
+// checkCaller checks the sender of a Raft RPC, which cannot know that it is too old.
 // It repeats the check only after a new connection, which may come from a restarted peer. The
 // timeout is short so that the check cannot make an election time out.
 func (h *historyGuard) checkCaller(id string) error {

@@ -229,6 +229,9 @@ func shortContext(t *testing.T) context.Context {
 	return ctx
 }
 
+// unreachablePeers fails every RPC other than Raft's own.
+var unreachablePeers = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
+
 // TestVotesAfterRestart checks that election RPCs use new connections, because pooled ones break
 // when a peer restarts.
 func TestVotesAfterRestart(t *testing.T) {
@@ -242,8 +245,7 @@ func TestVotesAfterRestart(t *testing.T) {
 	to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
 	to.network.raftStarted.Store(true)
-	noRPCs := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
-	to.network.rpcTransport.Store(noRPCs)
+	to.network.rpcTransport.Store(unreachablePeers)
 	go to.network.acceptLoop()
 	go func() {
 		for rpc := range openTransport(to, hclog.NewNullLogger()).Consumer() {
@@ -260,7 +262,7 @@ func TestVotesAfterRestart(t *testing.T) {
 
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.network = newNetwork("a", nil, func(string) []string { return []string{l.ln.Addr().String()} }, slog.New(slog.DiscardHandler))
-	n.network.rpcTransport.Store(noRPCs)
+	n.network.rpcTransport.Store(unreachablePeers)
 	from := openTransport(n, hclog.NewNullLogger())
 	for range 2 {
 		if err := from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse)); err != nil {
