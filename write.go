@@ -189,12 +189,41 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 		}
 		notes.addNote(codeVariableCollision, keys,
 			"keys that share a variable name can be read as files, but not as variables: "+joinKeys(pairs))
+		keys, pairs = v.plaintextSpellings(cmd, before.exists)
+		notes.addNote(codeVariableCollision, keys, "not encrypted, although a secret has the same variable name: "+
+			joinKeys(pairs)+"; to replace a secret, encrypt the value and use the secret's spelling")
 
 		parents := v.parentValues(cmd.NS, added, isSet)
 		notes.addNote(codeValueAndParent, parents,
 			"keys that are both a value and a parent cannot be written to a file; delete or rename "+joinKeys(parents))
 		return notes
 	})
+}
+
+// plaintextSpellings finds the keys that cmd adds in plaintext next to a secret with the same variable
+// name, which probably holds the same credential. It returns both keys of each pair, and descriptions
+// of the pairs. existing includes every stored key that has the variable name of an added one.
+func (v *view) plaintextSpellings(cmd *command, existing map[string]bool) (keys, pairs []string) {
+	if len(existing) == 0 {
+		return nil, nil
+	}
+	changed := map[string]change{}
+	for _, ch := range cmd.Changes {
+		changed[ch.Key] = ch
+	}
+	secrets := map[string]string{} // those that remain, by variable name
+	for _, key := range slices.Sorted(maps.Keys(existing)) {
+		if ch, ok := changed[key]; ch.isSecret() || !ok && isEncrypted(v.valueOrEmpty(cmd.NS, key)) {
+			secrets[envName(key)] = key
+		}
+	}
+	for _, ch := range cmd.Changes {
+		isPlaintext := ch.Value != nil && *ch.Value != "" && !ch.isSecret()
+		if secret, ok := secrets[envName(ch.Key)]; ok && isPlaintext && !existing[ch.Key] {
+			keys, pairs = append(keys, ch.Key, secret), append(pairs, fmt.Sprintf("%s (the secret %s)", ch.Key, secret))
+		}
+	}
+	return keys, pairs
 }
 
 // parentValues returns the keys that adding some makes both a value and a parent. isSet holds
