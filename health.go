@@ -282,7 +282,7 @@ func (c *request) logRequest(level slog.Level, status int, err error) {
 		}
 	}
 	if err != nil {
-		attrs = append(attrs, slog.String("error", err.Error()))
+		attrs = append(attrs, slog.String("error", c.hideCredentials(err.Error())))
 	}
 	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
 }

@@ -766,15 +766,29 @@ func (c *request) finish(err error) {
 		// Part of the response has been sent. Abort, so that the client sees it is incomplete.
 		panic(http.ErrAbortHandler)
 	}
-	if isConsul(c.r) {
-		c.sendConsulError(asProblem(err))
-		return
+	p := new(*asProblem(err)) // some problems are shared
+	p.detail = c.hideCredentials(p.detail)
+	switch {
+	case isConsul(c.r):
+		c.sendConsulError(p)
+	case strings.HasPrefix(c.r.URL.Path, "/login") && c.prefers("text/html"):
+		c.sendErrorPage(p)
+	default:
+		c.sendProblem(p)
 	}
-	if strings.HasPrefix(c.r.URL.Path, "/login") && c.prefers("text/html") {
-		c.sendErrorPage(asProblem(err))
-		return
-	}
-	c.sendProblem(asProblem(err))
+}
+
+// hideCredentials replaces the private keys and API keys in text that quotes the request. An API key
+// from the configuration can have any form, so it is recognized only as the request's own.
+func (c *request) hideCredentials(text string) string {
+	own, _ := requestCredential(c.r)
+	return hideCredentials(hideKey(text, own))
+}
+
+// problemInstance returns the path of the request for a problem document.
+func (c *request) problemInstance() string {
+	u := url.URL{Path: c.hideCredentials(c.r.URL.Path), RawPath: c.r.URL.RawPath}
+	return u.EscapedPath() // it ignores RawPath if Path has changed
 }
 
 // errNotModified ends a conditional read with a 304.
@@ -787,7 +801,7 @@ func (c *request) sendProblem(p *problem) {
 		Title:          p.kind.title,
 		Status:         p.kind.status,
 		Detail:         p.detail,
-		Instance:       c.r.URL.EscapedPath(),
+		Instance:       c.problemInstance(),
 		CorrelationID:  c.id,
 		Code:           p.code,
 		Key:            p.key,

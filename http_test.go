@@ -147,6 +147,50 @@ func TestRequestLog(t *testing.T) {
 	}
 }
 
+// TestErrorsHideCredentials checks that neither a response nor a log line repeats a credential that
+// the caller has put into the URL.
+func TestErrorsHideCredentials(t *testing.T) {
+	t.Parallel()
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(w)
+	const configured = "correct-horse-battery-staple"
+	s.auth.setKeys([]apiKey{*keyConfig{Key: configured, Name: "ops", Role: "admin"}.apiKey()})
+	var logged strings.Builder
+	s.log = slog.New(slog.NewJSONHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
+
+	for _, secret := range []string{generateAPIKey(), configured, "AGE-SECRET-KEY-1" + strings.Repeat("Q7", 29)} {
+		for _, tt := range []struct {
+			method, target string
+			status         int
+		}{
+			{"GET", "/api/v1/config/%s?stale", 404},
+			{"GET", "/api/v1/config/app/%s?stale", 404},
+			{"GET", "/api/v1/config/app/a%%2F%s?stale", 404},
+			{"GET", "/api/v1/config/app@%s?stale", 400},
+			{"GET", "/api/v1/config/app//%s", 400},
+			{"GET", "/api/v1/config/app?%s", 400},
+			{"GET", "/api/v1/keys/%s", 405},
+			{"DELETE", "/api/v1/keys/%s", 503},
+			{"GET", "/%s", 404},
+			{"GET", "/login/%s", 404}, // HTML
+			{"GET", "/v1/%s", 404},    // Consul
+		} {
+			logged.Reset()
+			rec, r := httptest.NewRecorder(), httptest.NewRequest(tt.method, fmt.Sprintf(tt.target, secret), nil)
+			r.Header.Set("X-API-Key", configured)
+			r.Header.Set("Accept", "text/html")
+			s.ServeHTTP(rec, r)
+			if body := rec.Body.String(); rec.Code != tt.status || strings.Contains(body, secret) || !strings.Contains(body, "hidden") {
+				t.Errorf("%s %s: got %d %s, want %d with the credential hidden", tt.method, r.URL, rec.Code, body, tt.status)
+			}
+			if logged.Len() == 0 || strings.Contains(logged.String(), secret) {
+				t.Errorf("%s %s: got the log %q, want a line without the credential", tt.method, r.URL, logged.String())
+			}
+		}
+	}
+}
+
 // TestStalenessRecheckedAfterRead checks that a read fails if it exceeds MaxStaleness while it
 // runs, as when the process is paused. This also applies to a 304, 404 or 412.
 func TestStalenessRecheckedAfterRead(t *testing.T) {

@@ -221,15 +221,21 @@ var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY|PLUGIN)-[\w-]{
 // hideCredentials replaces the private keys and API keys in a message. A user can paste one into any
 // argument, flag or variable, and errors quote those.
 func hideCredentials(text string) string {
-	if key := os.Getenv("CONFMAN_KEY"); len(key) >= 16 { // one from the configuration can have any form
-		text = strings.ReplaceAll(text, key, "(hidden key)")
-	}
+	text = hideKey(text, os.Getenv("CONFMAN_KEY")) // one from the configuration can have any form
 	return credentialPattern.ReplaceAllStringFunc(text, func(match string) string {
 		if strings.HasPrefix(match, "cm_") && match == strings.ToLower(match) { // a name such as cm_db_pool
 			return match
 		}
 		return "(hidden key)"
 	})
+}
+
+// hideKey replaces a known API key in text, unless it is so short that it may occur by chance.
+func hideKey(text, key string) string {
+	if len(key) < 16 {
+		return text
+	}
+	return strings.ReplaceAll(text, key, "(hidden key)")
 }
 
 func hasCredential(text string) bool { return hideCredentials(text) != text }
