@@ -308,3 +308,31 @@ func TestUsageSavedPeriodically(t *testing.T) {
 		}
 	})
 }
+
+// TestUsageFileDamaged checks that whatever a power failure leaves of the file counts as dropped
+// records, and that the next save repairs it.
+func TestUsageFileDamaged(t *testing.T) {
+	t.Parallel()
+	const whole = `{"reads":[{"namespace":"shop","principal":"ana","apiKey":"ana"}],"lastUsed":{"ana":"2026-01-02T03:04:05Z"}}`
+	log := slog.New(slog.DiscardHandler)
+	stopped, stop := context.WithCancel(t.Context())
+	stop()
+	for size := range len(whole) {
+		for _, tail := range []string{"", strings.Repeat("\x00", len(whole)-size)} {
+			dir, text := t.TempDir(), whole[:size]+tail
+			if err := os.WriteFile(filepath.Join(dir, usageFile), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			u, next, all := newUsageLog(), newUsageLog(), usageQuery{reads: true, keys: true}
+			u.load(dir, log)
+			if sum := u.summary(all); sum.Reads != nil || len(sum.LastUsed) > 0 || sum.DroppedBefore.IsZero() {
+				t.Fatalf("%q: got %+v, want only a time before which records were dropped", text, sum)
+			}
+			u.saveEvery(stopped, time.Hour, dir, log)
+			next.load(dir, log)
+			if d := cmp.Diff(u.summary(all), next.summary(all)); d != "" {
+				t.Fatalf("%q: after a save (-want +got):\n%s", text, d)
+			}
+		}
+	}
+}
