@@ -27,10 +27,8 @@ var formatNames = []string{"env", "json", "yaml", "toml", "properties"}
 func registerFormat(f *flag.FlagSet, format *fileFormat) {
 	usage := "use this `format` instead of the file's extension: " + strings.Join(formatNames, ", ")
 	f.Func("format", usage, func(name string) (err error) {
-		if *format, err = parseFormat(name); err != nil {
-			return errors.New(asProblem(err).detail)
-		}
-		return nil
+		*format, err = parseFormat(name)
+		return describeProblem(err)
 	})
 }
 

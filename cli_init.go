@@ -408,10 +408,7 @@ func writeGroupReadable(name string, data []byte) error {
 
 // writeOwnerOnly writes a file that only its owner can read.
 func writeOwnerOnly(name string, data []byte) error {
-	return replaceFile(name, func(f *os.File) error {
-		_, err := f.Write(data)
-		return err
-	})
+	return replaceFile(name, writeBytes(data))
 }
 
 // printNextSteps prints what to do on each machine. Without configChanged, only the certificate is

@@ -261,9 +261,7 @@ func (p retryPolicy) do(ctx context.Context, attempt func() error) error {
 			reported = err.Error()
 			p.warn(err)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !sleepContext(ctx, pause) {
 			return err
 		}
 	}
