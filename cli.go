@@ -581,6 +581,7 @@ type cli struct {
 	wait          time.Duration // how long to wait for applications to pick up a change
 	rollback      bool          // undo a change whose rollout fails
 	diffExitCodes bool          // status 1 means "different", so failures exit with 2
+	printed       []string      // see printNewNotes
 }
 
 func (c *cli) register(*flag.FlagSet) {}

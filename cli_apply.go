@@ -171,14 +171,12 @@ func (p plan) print() {
 	}
 	var diff strings.Builder
 	for _, d := range p.differences {
-		if d.From == nil || d.To == nil || d.From.Type == d.To.Type {
+		if p.format == formatEnv || d.From == nil || d.To == nil || d.From.Type == d.To.Type {
 			diff.WriteString(formatDiff([]difference{d}, true))
 			continue
 		}
-		from := formatDiff([]difference{{Key: d.Key, From: d.From}}, true)
-		to := formatDiff([]difference{{Key: d.Key, To: d.To}}, true)
-		fmt.Fprintf(&diff, "%s # %s\n", strings.TrimSuffix(from, "\n"), d.From.Type)
-		fmt.Fprintf(&diff, "%s # %s\n", strings.TrimSuffix(to, "\n"), d.To.Type)
+		diff.WriteString(withComment(formatDiff([]difference{{Key: d.Key, From: d.From}}, true), d.From.Type))
+		diff.WriteString(withComment(formatDiff([]difference{{Key: d.Key, To: d.To}}, true), d.To.Type))
 	}
 	printPreview(heading + ":\n" + diff.String())
 	printRestarts(p.programs)

@@ -54,20 +54,12 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	p.resolveRecipients()
 	p.resolveOmitted(keys)
 
-	var changes []change
-	for _, key := range slices.Sorted(slices.Values(slices.AppendSeq(slices.Clone(p.deleted), maps.Keys(p.desired)))) {
-		d, ch := difference{Key: key}, change{Key: key}
-		if v, ok := existing[key]; ok {
-			d.From = &entry{Value: v.Value, Type: v.Type}
-		}
-		if v, ok := p.desired[key]; ok {
-			d.To, ch.Value = &entry{Value: v.Value, Type: v.Type}, &v.Value
-		}
-		if d.From == nil || d.To == nil || *d.From != *d.To {
-			p.differences, changes = append(p.differences, d), append(changes, ch)
-		}
-	}
+	p.differences = diffValues(existing, p.desired)
 	if f.format == formatEnv {
+		var changes []change
+		for _, d := range p.differences {
+			changes = append(changes, d.change())
+		}
 		if err := keys.names.checkAfter(keys.exists, changes); err != nil {
 			return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
 		}
@@ -335,10 +327,7 @@ func (p plan) checkTruncation() error {
 func (p plan) request() (w writeRequest, notes []string) {
 	w = writeRequest{ns: p.ns, ifMatch: &p.current.version}
 	for _, d := range p.differences {
-		ch := change{Key: d.Key}
-		if d.To != nil {
-			ch.Value, ch.Type = &d.To.Value, d.To.Type
-		}
+		ch := d.change()
 		if d.To != nil && p.format == formatEnv {
 			var note string
 			old := p.current.entries[d.Key]

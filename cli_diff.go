@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -83,7 +84,7 @@ func isSameSecret(a, b string) bool {
 
 // differences has the server compare two namespaces. For lists of namespaces, it compares the
 // merged settings.
-func (c *diffCmd) differences(ctx context.Context) (all []difference, err error) {
+func (c *diffCmd) differences(ctx context.Context) ([]difference, error) {
 	if !c.hasLayers() {
 		return c.listDifferences(ctx, c.columns[0][0], c.columns[1][0])
 	}
@@ -95,18 +96,11 @@ func (c *diffCmd) differences(ctx context.Context) (all []difference, err error)
 	if err != nil {
 		return nil, err
 	}
-	side := func(values map[string]typedValue, name string) *entry {
-		if v, ok := values[name]; ok {
-			return &entry{Value: v.Value, Type: v.Type}
-		}
-		return nil
-	}
-	for _, name := range changedNames(before, after) {
-		all = append(all, difference{name, side(before, name), side(after, name)})
-	}
-	return all, nil
+	return diffValues(before, after), nil
 }
 
+// fetchMerged returns the variables of one argument. A null is empty, as it is for an application,
+// and differs from an empty string only in its type.
 func (c *diffCmd) fetchMerged(ctx context.Context, refs references) (map[string]typedValue, error) {
 	ls, err := c.fetchLayers(ctx, refs)
 	if err != nil {
@@ -114,6 +108,11 @@ func (c *diffCmd) fetchMerged(ctx context.Context, refs references) (map[string]
 	}
 	values, notes, err := ls.mergedVariables()
 	printNotes(notes)
+	for name, v := range values {
+		if v.isNull() {
+			values[name] = typedValue{"", "null"}
+		}
+	}
 	return values, err
 }
 
@@ -298,6 +297,8 @@ func (r settingRow) cells() []string {
 			cells[i] = "(missing)"
 		case isEncrypted(*value):
 			cells[i] = redactedValue
+		case r.name == recipientsKey && isTerminal(os.Stdout): // public keys would widen every column
+			cells[i] = fmt.Sprintf("(%d listed)", len(splitRecipients(*value)))
 		case mayBePassword(r.name, *value):
 			cells[i] = hiddenValue
 		default:

@@ -124,7 +124,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	}
 	f, err := parseImportFile(ns, text)
 	if err != nil {
-		return errors.New(asProblem(err).detail)
+		return describeProblem(err)
 	}
 	if c.typ != "" {
 		if f, err = f.withType(c.typ); err != nil {
@@ -188,10 +188,12 @@ func (c *cli) writeFile(ctx context.Context, ns string, names []string, prepare 
 func (f encryptedFile) diffSummary() string {
 	const maxLines = 20
 	var diffs []difference
-	for _, name := range slices.Sorted(maps.Keys(f.values)) {
-		if before, ok := f.existing[name]; !ok || before != f.values[name] {
-			diffs = append(diffs, diffKey(name, f.existing, f.values))
+	for _, name := range changedNames(f.existing, f.values) {
+		d := difference{Key: name, To: &entry{Value: f.values[name]}}
+		if before, ok := f.existing[name]; ok {
+			d.From = &entry{Value: before}
 		}
+		diffs = append(diffs, d)
 	}
 	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
 	if len(lines) > maxLines {
@@ -374,7 +376,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 
 	f, err := parseImportFile(ns, after)
 	if err != nil {
-		return keepDraft(errors.New(asProblem(err).detail))
+		return keepDraft(describeProblem(err))
 	}
 	file, err := c.encryptFlatFile(ctx, f, current, secretSelection{}, true)
 	if err != nil {
@@ -638,7 +640,7 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		return err
 	}
 	warnSkipped(preview.Left)
-	printNotes(preview.Notes)
+	c.printNewNotes(preview.Notes...)
 	programs, err := c.programsBeforeChange(ctx, w.ns)
 	if err != nil {
 		return err

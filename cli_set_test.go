@@ -85,6 +85,24 @@ func TestSetTerminalDiff(t *testing.T) {
 	}
 }
 
+// TestDiffTableRecipients checks that a terminal shows the number of recipients, and a pipe their keys.
+func TestDiffTableRecipients(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	_, ana := newEncryptedValue(t, "")
+	_, bo := newEncryptedValue(t, "")
+	n.put(t, "table-one", recipientsKey, ana)
+	n.put(t, "table-two", recipientsKey, bo+" "+ana)
+	args := []string{"diff", "table-one", "table-two", "table-one,table-two"}
+	if _, out := s.runInTerminal(nil, args...); !regexp.MustCompile(`AGE_RECIPIENTS +\(1 listed\) +\(2 listed\) +\(2 listed\)`).MatchString(out) {
+		t.Errorf("on a terminal: got %q, want the number of recipients", out)
+	}
+	if _, out, _ := s.run("", args...); !strings.Contains(out, recipientsKey) || strings.Contains(out, "listed") {
+		t.Errorf("in a pipe: got %q, want the row without a count", out)
+	}
+}
+
 // TestPromptOnStderr checks that the y/N prompt stays out of redirected standard output.
 func TestPromptOnStderr(t *testing.T) {
 	t.Parallel()
@@ -541,7 +559,7 @@ func TestConcurrentWrite(t *testing.T) {
 	t.Parallel()
 	const plain, secret = "concurrent", "a secret"
 	cases := []struct {
-		line       string // NS has A=2 (it was 1), a secret S and the recipient NS-ana; NS-from has A and B
+		line       string // NS has A=2 (it was 1), a secret S and the recipient NS-ana; NS-from has A, B and c.d
 		key, value string // the concurrent write to NS, or else to confman.names
 		write      int    // how many of the command's writes precede it
 		wantCode   int
@@ -558,6 +576,8 @@ func TestConcurrentWrite(t *testing.T) {
 		{"copy NS-from NS -y", "A", secret, 0, 1},
 		{"copy NS-from NS -y", "OTHER", plain, 0, 0},
 		{"copy NS-from NS -y -missing", "B", plain, 0, 1},
+		{"copy NS-from NS -y", "c/d", plain, 0, 1},
+		{"copy NS-from NS -y A B", "A", secret, 0, 1},
 		{"undo NS REVISION -y", "A", plain, 0, 1},
 		{"undo NS@BEFORE", "A", plain, 0, 1},
 		{"reseal NS -y", "S", secret, 0, 1},
@@ -585,8 +605,8 @@ func TestConcurrentWrite(t *testing.T) {
 				n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
 			}
 			patch(namesNamespace, map[string]string{ns + "-ana": ana})
-			patch(ns+"-from", map[string]string{"A": "copied", "B": "copied"})
-			patch(ns, map[string]string{"A": "1", "S": encrypt(ns), recipientsKey: own + " " + ana})
+			patch(ns+"-from", map[string]string{"A": "copied", "B": "copied", "c.d": "copied"})
+			patch(ns, map[string]string{"A": "1", "c/d": "1", "S": encrypt(ns), recipientsKey: own + " " + ana})
 			n.put(t, ns, "A", "2")
 			revision := n.lastEvent(t, ns).Revision
 			s.writeText(ns+".env", "A=mine\n")

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"text/tabwriter"
@@ -133,16 +134,18 @@ func printPreview(diff string) {
 	}
 }
 
-// diffKey returns the difference of one key between two sets of values.
-func diffKey(key string, before, after map[string]string) difference {
-	d := difference{Key: key}
-	if value, ok := before[key]; ok {
-		d.From = &entry{Value: value}
+// diffValues returns the differences between two sets of values, sorted by key.
+func diffValues(before, after map[string]typedValue) (diffs []difference) {
+	side := func(values map[string]typedValue, key string) *entry {
+		if v, ok := values[key]; ok {
+			return &entry{Value: v.Value, Type: v.Type}
+		}
+		return nil
 	}
-	if value, ok := after[key]; ok {
-		d.To = &entry{Value: value}
+	for _, key := range changedNames(before, after) {
+		diffs = append(diffs, difference{key, side(before, key), side(after, key)})
 	}
-	return d
+	return diffs
 }
 
 // sanitize replaces control characters if standard output is a terminal, which prevents escape
@@ -242,6 +245,16 @@ func printJSONLines[T any](items ...T) error {
 func printNotes(notes []string) {
 	for _, note := range notes {
 		warnf("%s", note)
+	}
+}
+
+// printNewNotes prints each note only once, because previews and batches repeat them.
+func (c *cli) printNewNotes(notes ...string) {
+	for _, note := range notes {
+		if !slices.Contains(c.printed, note) {
+			c.printed = append(c.printed, note)
+			warnf("%s", note)
+		}
 	}
 }
 

@@ -73,10 +73,7 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 
 	// The server's part goes into the same revision. It is not a rollback, so sharing rules apply to it.
 	for _, d := range preview.Items {
-		ch := change{Key: d.Key}
-		if d.To != nil {
-			ch.Value, ch.Type = &d.To.Value, d.To.Type
-		}
+		ch := d.change()
 		if keys := n.sharing.publicKeys(); n.sharing.Managed && ch.isSecret() && !readLabel(*ch.Value).isExactly(n.name, keys) {
 			if ch.Value, err = reencryptOld(*d.To, keys); err != nil {
 				return fmt.Errorf("nothing was rolled back: %s: %w", d.Key, err)
@@ -86,7 +83,7 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 	}
 	warnSkipped(skipped)
 	if !n.sharing.Managed {
-		printNotes(preview.Notes)
+		c.printNewNotes(preview.Notes...)
 		if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
 			return err
 		}
@@ -336,7 +333,7 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if c.missing {
 		excludeExisting(&w, keys, target)
 	}
-	return c.copy(ctx, w, target)
+	return c.copy(ctx, w, keys, target)
 }
 
 // excludeExisting limits a copy to the source's keys that the target lacks. Any new key may be another
@@ -354,8 +351,8 @@ func excludeExisting(w *writeRequest, keys []string, target namespaceData) {
 	}
 }
 
-// copy previews and performs a copy whose source is pinned to a revision.
-func (c *copyCmd) copy(ctx context.Context, w writeRequest, target namespaceData) error {
+// copy previews and performs a copy of keys, whose source is pinned to a revision.
+func (c *copyCmd) copy(ctx context.Context, w writeRequest, keys []string, target namespaceData) error {
 	w.replaceEmpty = true
 	preview, err := c.preview(ctx, w)
 	if errors.Is(err, errBadRequest) { // the previous release lacks that option
@@ -365,43 +362,103 @@ func (c *copyCmd) copy(ctx context.Context, w writeRequest, target namespaceData
 	if err != nil {
 		return err
 	}
-	preview.Items = slices.DeleteFunc(preview.Items, func(d difference) bool { return d.To == nil }) // empty parents
+	spellings, err := targetSpellings(keys, preview.Items, target)
+	if err != nil {
+		return err
+	}
 	verbatim, err := c.verbatimCopies(ctx, w, target.entries)
 	if err != nil {
 		return err
 	}
-	patch, err := c.secretsForCopy(ctx, w, slices.Concat(preview.Items, verbatim), target)
+	copied := slices.DeleteFunc(slices.Concat(preview.Items, verbatim), func(d difference) bool {
+		if c.missing && spellings[d.Key] != "" {
+			w.overrides[d.Key] = nil
+			return true
+		}
+		return d.To == nil // an empty parent
+	})
+	patch, err := c.secretsForCopy(ctx, w, copied, target, spellings)
 	if err != nil {
 		return err
 	}
-
-	hasSecrets := len(patch) > 0
 	maps.Copy(w.overrides, patch)
-
-	// The previous release sees nothing to copy in identical ciphertexts, so they get a write of their own.
-	var changes []change
-	for _, d := range verbatim {
-		if secret := patch[d.Key]; secret != nil {
-			changes, w.overrides[d.Key] = append(changes, change{d.Key, secret, "string"}), nil
-		}
-	}
-	relabel := newWrite(w.ns, target, changes)
-	if patch[recipientsKey] != nil || slices.ContainsFunc(preview.Items, isRecipientList) {
-		delete(relabel.ifRevisions, recipientsKey) // the first write changes it
-	}
 	if w.keys != nil && patch[recipientsKey] != nil {
 		w.keys = append(w.keys, recipientsKey)
 	}
-	if len(preview.Items) > 0 || changes == nil || patch[recipientsKey] != nil {
-		err = c.confirmAndWrite(ctx, w, "")
+
+	// A server cannot copy to another key, and the previous release sees nothing to copy in identical
+	// ciphertexts.
+	own := slices.DeleteFunc(copied, func(d difference) bool {
+		isRelabelled := patch[d.Key] != nil && slices.Contains(verbatim, d)
+		return spellings[d.Key] == "" && !isRelabelled
+	})
+	if len(own) > 0 {
+		if w, err = c.asBatch(ctx, w, own, target, spellings); err != nil {
+			return err
+		}
 	}
-	if err == nil && changes != nil {
-		err = c.confirmAndWrite(ctx, relabel, "")
-	}
-	if hasSecrets && errors.Is(err, errTooLarge) {
+	err = c.confirmAndWrite(ctx, w, "")
+	if len(patch) > 0 && errors.Is(err, errTooLarge) {
 		return fmt.Errorf("%w; copy the secrets a few keys at a time", err)
 	}
 	return err
+}
+
+// targetSpellings returns, for each key that a copy of keys would add, the key under which the target
+// already has that setting, if any.
+func targetSpellings(keys []string, preview []difference, target namespaceData) (map[string]string, error) {
+	untouched, added := maps.Clone(target.entries), map[string]entry{}
+	for _, key := range keys {
+		delete(untouched, key)
+	}
+	for _, d := range preview {
+		if d.From == nil {
+			added[d.Key] = *d.To
+		}
+		delete(untouched, d.Key) // it may be an empty parent
+	}
+	spellings, err := respell(untouched, added, settingID)
+	return spellings, describeProblem(err)
+}
+
+// asBatch returns one write that makes the changes of a copy, including those in own, which the server
+// cannot derive.
+func (c *copyCmd) asBatch(ctx context.Context, w writeRequest, own []difference, target namespaceData, spellings map[string]string) (
+	writeRequest, error,
+) {
+	var changes []change
+	var respelled []string
+	var unmodified []difference // they have the source's value
+	rest := w
+	rest.overrides = maps.Clone(w.overrides)
+	for _, d := range own {
+		rest.overrides[d.Key] = nil
+		ch := d.change()
+		if secret, isOverridden := w.overrides[d.Key]; isOverridden {
+			ch.Value, ch.Type = secret, "string"
+		} else {
+			unmodified = append(unmodified, d)
+		}
+		if key, ok := spellings[d.Key]; ok {
+			ch.Key, respelled = key, append(respelled, d.Key+" as "+key)
+		}
+		if ch.Value != nil { // otherwise the target already has this secret
+			changes = append(changes, ch)
+		}
+	}
+	if respelled != nil {
+		warnf("using the existing spelling of the same setting: %s", joinKeys(respelled))
+	}
+
+	preview, err := c.preview(ctx, rest)
+	if err != nil {
+		return w, err
+	}
+	c.printNewNotes(preview.Notes...)
+	for _, d := range preview.Items {
+		changes = append(changes, d.change())
+	}
+	return newWrite(w.ns, target, changes), c.warnReadmitted(ctx, w, slices.Concat(preview.Items, unmodified))
 }
 
 // verbatimCopies returns the source's secrets that the target already has as the same ciphertext,
@@ -426,8 +483,10 @@ func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map
 
 // secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
 // encrypted for the recipients of the target, and nil for a secret that the target already has. It
-// also encrypts plain values that replace a secret.
-func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target namespaceData) (map[string]*string, error) {
+// also encrypts plain values that replace a secret. spellings is the result of targetSpellings.
+func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target namespaceData, spellings map[string]string) (
+	map[string]*string, error,
+) {
 	recipients, err := c.recipientsForCopy(ctx, w, changes)
 	if err != nil {
 		return nil, err
@@ -438,7 +497,8 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 	previous := map[string]entry{} // the secret whose recipients already have access
 	var replaced []string
 	for _, d := range changes {
-		old := predecessor(d.Key)
+		targetKey := cmp.Or(spellings[d.Key], d.Key)
+		old := predecessor(targetKey)
 		value, l := d.To.Value, readLabel(d.To.Value)
 		if !isEncrypted(value) && !isEncrypted(old.Value) {
 			continue
@@ -447,7 +507,7 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 			return nil, fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
 				d.Key, w.from.ns, l.ns)
 		}
-		if isEncrypted(old.Value) && d.Key != old.Key && d.Key != envName(old.Key) {
+		if isEncrypted(old.Value) && targetKey != old.Key && targetKey != envName(old.Key) {
 			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[2]s"`,
 				d.Key, old.Key, w.ns)
 		} else if isEncrypted(old.Value) && old.Value != value {
@@ -643,10 +703,7 @@ func parseRevertDelay(text string, now time.Time) (string, error) {
 }
 
 // redactCmd is "confman redact".
-type redactCmd struct {
-	*cli
-	printed []string // notes, which the preview and every batch may repeat
-}
+type redactCmd struct{ *cli }
 
 func (c *redactCmd) check(args []string) error {
 	if strings.Contains(args[0], "@") {
@@ -748,13 +805,4 @@ func (c *redactCmd) warnIfSecretLeaked(ctx context.Context, ns, key, current str
 		}
 	}
 	return nil
-}
-
-func (c *redactCmd) printNewNotes(notes ...string) {
-	for _, note := range notes {
-		if !slices.Contains(c.printed, note) {
-			c.printed = append(c.printed, note)
-			warnf("%s", note)
-		}
-	}
 }

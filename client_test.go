@@ -167,7 +167,7 @@ func TestLostResponseHasETag(t *testing.T) {
 	}
 }
 
-// TestRejectedKeyIgnoresCache checks that the cache stands in only for a server that is unreachable.
+// TestRejectedKeyIgnoresCache checks that the cache is used only if the server is unreachable.
 func TestRejectedKeyIgnoresCache(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "client-rejected"
