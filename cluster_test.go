@@ -19,6 +19,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // targetReport holds the results of TestTargets, which TestMain prints.
@@ -93,6 +95,35 @@ func formatTarget(name string, got, target time.Duration) string {
 		verdict = "MISSED"
 	}
 	return fmt.Sprintf("%-20s %9v  target %v: %s", name, got.Round(10*time.Microsecond), target, verdict)
+}
+
+// TestFirstWriteIsUsable checks that a node that has only just started serves what it has
+// acknowledged, both as the leader and as a follower.
+func TestFirstWriteIsUsable(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1, 3} {
+		var g errgroup.Group
+		for _, n := range newCluster(t, size, fastElections).nodes {
+			n.start()
+			g.Go(func() error {
+				// Retry quickly, to arrive before the node's own poll of the leader.
+				var key struct{ Key string }
+				for i, deadline := 0, time.Now().Add(waitTimeout); key.Key == "" && time.Now().Before(deadline); i++ {
+					if resp, err := do("PUT", fmt.Sprintf("%s/api/v1/keys/%s-%d", n.url, n.id, i), adminKey, `{"role":"reader"}`); err == nil {
+						json.Unmarshal(resp.body, &key) // an error response has no key
+					}
+					time.Sleep(time.Millisecond)
+				}
+				if resp, err := do("GET", n.url+"/api/v1/namespaces?stale", key.Key, ""); err != nil || resp.status != http.StatusOK {
+					return fmt.Errorf("%s of %d: got %v, %v; want 200", n.id, size, resp, err)
+				}
+				return nil
+			})
+		}
+		if err := g.Wait(); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 // TestClusterFormation checks that nodes started one at a time form a cluster as soon as there is a

@@ -53,7 +53,7 @@ func (s *server) routeWrite(c *request) (forwarded bool, err error) {
 		return false, errDraining
 	}
 	if stage == serving && s.node.isLeader() {
-		return false, nil
+		return false, s.awaitFirstSync(c)
 	}
 	if reason := s.node.oldCluster.blockReason(); reason != "" {
 		return false, errNoLeader.errorf("this node is not accepting writes: %s", reason)
@@ -71,6 +71,16 @@ func (s *server) routeWrite(c *request) (forwarded bool, err error) {
 	}
 	c.w.Header()["Location"] = []string{apiURL + c.r.URL.RequestURI()}
 	return false, errNotLeader.errorf("this node is not the leader; send the write to %s (or use curl -L)", apiURL)
+}
+
+// awaitFirstSync catches up if this node has not done so since it started. It serves neither reads
+// nor stored API keys until then, so a client could not use what it has just written here.
+func (s *server) awaitFirstSync(c *request) error {
+	if s.auth.keysSynced.Load() {
+		return nil
+	}
+	defer s.auth.loadKeys()
+	return s.awaitReadIndex(c, noBarrier)
 }
 
 // A forwardedWrite is what a follower sends to the leader in place of the client's query and body.
@@ -91,6 +101,9 @@ func (s *server) forward(c *request, leader string) error {
 	}
 	write, err := c.withoutPlaintext()
 	if err != nil {
+		return err
+	}
+	if err := s.awaitFirstSync(c); err != nil {
 		return err
 	}
 	deadline := c.localDeadline()

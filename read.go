@@ -148,18 +148,7 @@ func (c *request) minRevision() (uint64, error) {
 // awaitReadIndex waits until this node has applied every write that is committed now. With barrier,
 // it also waits for writes that are still in flight on the leader.
 func (s *server) awaitReadIndex(c *request, barrier bool) error {
-	return catchUp(c.r.Context(), s.node, barrier)
-}
-
-// catchUp is awaitReadIndex for callers that have no request.
-func catchUp(ctx context.Context, n *raftNode, barrier bool) error {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
-	defer cancel()
-	rev, err := n.readIndex.leaderRevision(ctx, barrier)
-	if err != nil {
-		return err
-	}
-	return awaitRevision(ctx, n.store, rev)
+	return s.node.readIndex.catchUp(c.r.Context(), barrier, s.cfg.requestTimeout())
 }
 
 // awaitClientRevision waits up to d until this node has applied a revision that the client has

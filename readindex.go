@@ -260,7 +260,7 @@ func (ri *readIndex) pollLeader() error {
 	wasStale := true
 	for delay := time.Duration(0); sleepContext(ri.node.ctx, delay); {
 		delay = retryDelay
-		if ri.syncWithLeader(max(rpcTimeout, 5*interval)) {
+		if ri.catchUp(ri.node.ctx, noBarrier, max(rpcTimeout, 5*interval)) == nil {
 			delay = interval
 		}
 
@@ -273,18 +273,20 @@ func (ri *readIndex) pollLeader() error {
 	return nil
 }
 
-// syncWithLeader waits until this node has reached the leader's current revision. It reports
-// whether that happened within timeout.
-func (ri *readIndex) syncWithLeader(timeout time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ri.node.ctx, timeout)
+// catchUp waits until this node has reached leaderRevision, which also refreshes the staleness bound.
+func (ri *readIndex) catchUp(ctx context.Context, barrier bool, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	start := time.Now()
-	rev, err := ri.leaderRevision(ctx, noBarrier)
-	if err != nil || !ri.node.store.waitForRevision(ctx, rev) {
-		return false
+	rev, err := ri.leaderRevision(ctx, barrier)
+	if err != nil {
+		return err
+	}
+	if err := awaitRevision(ctx, ri.node.store, rev); err != nil {
+		return err
 	}
 	ri.markFresh(start)
-	return true
+	return nil
 }
 
 // A clockReading relates the leader's clock to the local one.

@@ -143,7 +143,7 @@ func (a *authenticator) awaitNewLogin(ctx context.Context, key string) error {
 	if time.Since(time.Unix(payload.IssuedAt, 0)) > loginSyncWindow {
 		return errLoginExpired
 	}
-	if err := catchUp(ctx, a.node, noBarrier); err != nil {
+	if err := a.node.readIndex.catchUp(ctx, noBarrier, a.node.cfg.requestTimeout()); err != nil {
 		return err
 	}
 	a.loadKeys()
