@@ -218,10 +218,18 @@ func parseIdentities(source string, text []byte) (identities []age.Identity, err
 var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY|PLUGIN)-[\w-]{8,})|\bcm_[\w-]{20,}|cm_[\w-]{43,}|eyJ[\w-]{10,}\.[\w.-]{10,}|` +
 	`-*BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?s:.*?END [A-Z0-9 ]*PRIVATE KEY-*|[\w+/=\\\s:]*[\w+/=])`)
 
+// credentialMarkers has a lowercase part of each alternative of credentialPattern. Running the
+// pattern on every log line would take an eighth of a busy leader's CPU time.
+var credentialMarkers = []string{"age-", "cm_", "eyj", "private key"}
+
 // hideCredentials replaces the private keys and API keys in a message. A user can paste one into any
 // argument, flag or variable, and errors quote those.
 func hideCredentials(text string) string {
 	text = hideKey(text, os.Getenv("CONFMAN_KEY")) // one from the configuration can have any form
+	lower := strings.ToLower(text)
+	if !slices.ContainsFunc(credentialMarkers, func(marker string) bool { return strings.Contains(lower, marker) }) {
+		return text
+	}
 	return credentialPattern.ReplaceAllStringFunc(text, func(match string) string {
 		if strings.HasPrefix(match, "cm_") && match == strings.ToLower(match) { // a name such as cm_db_pool
 			return match
