@@ -56,6 +56,7 @@ type instanceGroup struct {
 type groupInstance struct {
 	name         string
 	reports      []programReport // by layer, the last that was listed
+	before       []programReport // as reports, when the change arrived; nil if it joined later
 	missingSince time.Time       // the first listing that lacked it; zero if the latest has it
 
 	// Since the change:
@@ -68,7 +69,7 @@ type groupInstance struct {
 func (g *instanceGroup) beginChange() {
 	g.listedAt = time.Time{}
 	for _, m := range g.members {
-		m.wasListed, m.joined, m.hasTurn = false, false, false
+		m.before, m.wasListed, m.joined, m.hasTurn = slices.Clone(m.reports), false, false, false
 	}
 }
 
@@ -168,7 +169,7 @@ func (g *instanceGroup) batches(c rollingChange, now time.Time) [][]*groupInstan
 		case isLost && replacements > 0:
 			replacements--
 		case isAbsent && !isLost && now.Sub(m.missingSince) >= absenceGrace:
-		case id != g.self && (m.state(c) == stateNextStart || m.wasFailing(c)):
+		case id != g.self && (m.state(c) == stateNextStart || m.wasFailing(c) || m.isUnaffected(c)):
 			size++
 		default:
 			queue, size = append(queue, m), size+1
@@ -227,6 +228,13 @@ func (m *groupInstance) isDone(c rollingChange) bool {
 // wasFailing reports whether the member has skipped the queue for this change.
 func (m *groupInstance) wasFailing(c rollingChange) bool {
 	return m.hasSeen(c) && strings.HasPrefix(m.reports[c.changed[0]].Reason, reasonWasFailing)
+}
+
+// isUnaffected reports whether the member has the change without having left the running state. Its
+// arguments then select other settings than the ones that changed, so it has not tested them.
+func (m *groupInstance) isUnaffected(c rollingChange) bool {
+	i := c.changed[0]
+	return m.is(stateRunning, c) && m.before != nil && m.before[i].Since.Equal(m.reports[i].Since)
 }
 
 // isAhead reports whether the member has seen a later revision of any layer than this instance.

@@ -18,8 +18,9 @@ import (
 )
 
 // parseListing builds a listing from words such as "a:running:5". The number is the revision, or
-// "revision/seen". A + after the state marks an instance that was failing, "b@eve" has another
-// principal, "!node2" is an unread node, and | separates the layers.
+// "revision/seen". A + after the state marks an instance that was failing, and a = one whose state
+// has not changed since revision 4. "b@eve" has another principal, "!node2" is an unread node, and |
+// separates the layers.
 func parseListing(text string) groupListing {
 	listing := groupListing{principal: "app"}
 	for layer := range strings.SplitSeq(text, "|") {
@@ -36,9 +37,11 @@ func parseListing(text string) groupListing {
 			p.ID, p.Name = "group-"+name, name
 			p.Revision, _ = strconv.ParseUint(revision, 10, 64)
 			p.Seen, _ = strconv.ParseUint(cmp.Or(seen, revision), 10, 64)
-			var wasFailing bool
-			if p.State, wasFailing = strings.CutSuffix(parts[1], "+"); wasFailing {
+			p.State, p.Since = strings.TrimRight(parts[1], "+="), time.Unix(int64(p.Revision), 0)
+			if strings.HasSuffix(parts[1], "+") {
 				p.Reason = reasonWasFailing
+			} else if strings.HasSuffix(parts[1], "=") {
+				p.Since = time.Unix(4, 0)
 			}
 			programs = append(programs, p)
 		}
@@ -113,6 +116,11 @@ func TestRollingDecision(t *testing.T) {
 		{"a failing instance does not block", to(5), []step{{0, "a:failed+:0/5" + m, proceed}}},
 		{"nor admit", to(5), []step{{0, "a:running+:5 b:starting:5" + m + five, "b goes first"}}},
 		{"its mark ends with the change", to(5), []step{{0, "a:running+:4" + m, "a goes first"}}},
+		{"an unaffected instance admits no batch", to(5), []step{
+			{0, "a:running:4 b:running:4" + m + five, idle}, {0, "", newChange},
+			{1, "a:running=:5 b:starting:5" + m + five, "b goes first"}, {2, "a:running=:5 b:running:5" + m + five, proceed}}},
+		{"but an affected one does", to(5), []step{
+			{0, "a:running:4 b:running:4" + m + five, idle}, {0, "", newChange}, {1, "a:running:5 b:starting:5" + m + five, proceed}}},
 		{"a return keeps the batches", back, []step{{0, "a:starting:5" + m, "a goes first"}, {1, "a:failed:4/5" + m, proceed}}},
 		{"a return outlasts a loss", back, []step{{0, "a:starting:5" + m, "a goes first"}, {1, m, "a is missing"}, {31, m, proceed}}},
 		{"a second change waits for a restart", to(6), []step{{0, m + "z:starting:5", "z is still starting"}, {1, m + "z:waiting:5", proceed}}},
