@@ -534,6 +534,9 @@ type eventFilter func(*eventRecord) bool
 // The filter searches the raw JSON. Quotes inside JSON strings are escaped, so a pattern such as
 // `,"key":"x",` can only match the field itself.
 func (c *request) eventFilter() (eventFilter, error) {
+	if err := c.checkNotEmpty("key", "actor", "correlationId", "by"); err != nil {
+		return nil, err
+	}
 	var patterns [][]byte
 	if c.ns != "" {
 		patterns = append(patterns, []byte(`,"namespace":"`+c.ns+`",`))
@@ -542,9 +545,6 @@ func (c *request) eventFilter() (eventFilter, error) {
 		if !c.query.Has(name) {
 			continue
 		}
-		if c.query.Get(name) == "" {
-			return nil, errBadRequest.errorf("parameter %s is empty; give it a value or omit it", name)
-		}
 		quoted, err := json.Marshal(c.query.Get(name))
 		if err != nil {
 			return nil, err
@@ -552,9 +552,6 @@ func (c *request) eventFilter() (eventFilter, error) {
 		patterns = append(patterns, []byte(`,"`+name+`":`+string(quoted)+`,`))
 	}
 	author := c.query.Get("by")
-	if author == "" && c.query.Has("by") {
-		return nil, errBadRequest.errorf("parameter by is empty; give it a value or omit it")
-	}
 	return func(e *eventRecord) bool {
 		for _, pattern := range patterns {
 			if !bytes.Contains(e.json, pattern) {

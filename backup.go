@@ -113,14 +113,12 @@ func (s *server) getBackup(c *request) error {
 	header.Set("Content-Type", "application/octet-stream")
 	header.Set("Content-Disposition", fmt.Sprintf(`attachment; filename="confman-%d.backup"`, h.revision))
 	header.Set("Content-Length", strconv.FormatInt(int64(len(line))+h.size, 10))
-	header.Set("Cache-Control", "no-store")
 	c.extendDeadline(0)
 	c.w.WriteHeader(http.StatusOK)
 	if err := c.write([]byte(line)); err != nil || c.r.Method == http.MethodHead {
 		return err
 	}
 
-	rc := http.NewResponseController(c.w)
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := f.Read(buf)
@@ -138,7 +136,7 @@ func (s *server) getBackup(c *request) error {
 			return errUnavailable.errorf("this node is shutting down; use another node")
 		default:
 		}
-		rc.SetWriteDeadline(time.Now().Add(responseTimeout))
+		c.extendDeadline(0)
 		if err := c.write(buf[:n]); err != nil {
 			return err
 		}

@@ -533,10 +533,10 @@ func (c *config) validateAPIKeys() error {
 // starts with the invalid field.
 func (n nodeConfig) validate(others []nodeConfig) error {
 	if !validNodeID.MatchString(n.Id) {
-		return fmt.Errorf("%s: %q must match %s", "Id", n.Id, validNodeID)
+		return fmt.Errorf("Id: %q must match %s", n.Id, validNodeID)
 	}
 	if err := validateHost(n.Address); err != nil {
-		return fmt.Errorf("%s: %w", "Address", err)
+		return fmt.Errorf("Address: %w", err)
 	}
 	if err := n.validatePort("ApiPort", n.ApiPort, others); err != nil {
 		return err
@@ -549,7 +549,7 @@ func (n nodeConfig) validate(others []nodeConfig) error {
 	}
 	for _, o := range others {
 		if strings.EqualFold(o.Id, n.Id) { // IDs name directories, and some file systems ignore case
-			return fmt.Errorf("%s: duplicate of node %s", "Id", o.Id)
+			return fmt.Errorf("Id: duplicate of node %s", o.Id)
 		}
 	}
 	return nil
@@ -681,7 +681,7 @@ func (c *config) logWarnings(log *slog.Logger) {
 	hasSecret := c.hasSecret() || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
 		slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
 	info, err := os.Stat(c.file)
-	if hasSecret && err == nil && info.Mode()&0o004 != 0 {
+	if hasSecret && err == nil && info.Mode()&othersRead != 0 {
 		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+c.file)
 	}
 }

@@ -475,10 +475,9 @@ func (cs *consulStream) flush() error {
 	if !cs.started {
 		cs.started = true
 		cs.buf[0] = '[' // instead of the first comma
-		cs.c.extendDeadline(0)
 		cs.c.w.Header()["Content-Type"] = []string{"application/json"}
 	}
-	http.NewResponseController(cs.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))
+	cs.c.extendDeadline(0)
 	err := cs.c.write(cs.buf)
 	cs.buf = cs.buf[:0]
 	return err
@@ -509,20 +508,15 @@ func consulPut(c *request) error {
 	if !utf8.ValidString(value) {
 		return errBadRequest.errorf("the value is not valid UTF-8; encode binary data as base64")
 	}
-	set := change{Key: c.key, Value: &value}
-	err := c.s.store.view(func(v *view) error {
-		var old typedValue
-		if e := v.entry(c.ns, c.key); e != nil {
-			old = typedValue{e.Value, e.Type}
-		}
-		set.Type = keptType(old, value)
-		if old == (typedValue{value, set.Type}) {
-			return nil
-		}
-		return c.checkValue(value, set.Type)
-	})
+	old, err := inView(c.s.store, func(v *view) typedValue { return v.value(c.ns, c.key) })
 	if err != nil {
 		return err
+	}
+	set := change{c.key, &value, keptType(old, value)}
+	if old != (typedValue{value, set.Type}) {
+		if err := c.checkValue(value, set.Type); err != nil {
+			return err
+		}
 	}
 
 	_, err = c.s.propose(c, &command{Op: opSet, NS: c.ns, Changes: []change{set}, If: consulCondition(c)})

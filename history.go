@@ -466,10 +466,7 @@ func (v *view) withoutEmptyParents(ns string, changes []change, extras *response
 		return ch.Value != nil && typedValue{*ch.Value, ch.Type}.isEmptyParent() && v.entry(ns, ch.Key) == nil &&
 			v.keysBelow(ns, ch.Key) != nil
 	})
-	changes, notes := deleteEmptyParents(changes, func(key string) typedValue {
-		e := cmp.Or(v.entry(ns, key), &entry{})
-		return typedValue{e.Value, e.Type}
-	})
+	changes, notes := deleteEmptyParents(changes, func(key string) typedValue { return v.value(ns, key) })
 	extras.Notes = append(extras.Notes, notes...)
 	return changes
 }
@@ -490,7 +487,7 @@ func (v *view) checkCopySource(source reference, keys []string, target string) e
 	if err := v.checkNamespaceExisted(ns); err != nil {
 		return err
 	}
-	if v.namespace(ns).Deleted && source.when == "" {
+	if v.namespace(ns).Deleted && !source.isPast() {
 		return errNotFound.errorf(frozenNoNamespace+" any more; use from=%s@-1d to copy its keys from a day ago", ns, ns)
 	}
 	for _, key := range keys {

@@ -539,7 +539,7 @@ func (c *request) parseSharedParams() (err error) {
 	if c.query.Has("stale") && c.query.Has("consistent") {
 		return errBadRequest.errorf("stale and consistent are mutually exclusive")
 	}
-	if c.ref.when != "" && (c.query.Has("wait") || c.query.Has("version")) {
+	if c.ref.isPast() && (c.query.Has("wait") || c.query.Has("version")) {
 		return errBadRequest.errorf("wait and version cannot be used with a past revision or time")
 	}
 	c.opts, err = parseWriteOptions(c.query)
@@ -663,6 +663,16 @@ func (c *request) uintParam(name string, fallback uint64) (uint64, error) {
 		return 0, errBadRequest.quotef("%s must be a non-negative integer, not %q", name, truncate(c.query.Get(name), 40))
 	}
 	return n, nil
+}
+
+// checkNotEmpty rejects the named query parameters if they are present without a value.
+func (c *request) checkNotEmpty(names ...string) error {
+	for _, name := range names {
+		if c.query.Has(name) && c.query.Get(name) == "" {
+			return errBadRequest.errorf("parameter %s is empty; give it a value or omit it", name)
+		}
+	}
+	return nil
 }
 
 // Timeouts for slow clients.

@@ -191,7 +191,8 @@ func (f parsedFile) resolve(stored map[string]typedValue) (out parsedFile, err e
 			v = stored[key]
 		}
 		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
-			return out, duplicateNameError(other, name, key)
+			return out, errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
+				truncate(other, 100), truncate(name, 100), truncate(key, 100))
 		} else if ok {
 			continue
 		}
@@ -209,11 +210,6 @@ func (f parsedFile) resolve(stored map[string]typedValue) (out parsedFile, err e
 		nameOf[key], out.values[key] = name, v
 	}
 	return out, nil
-}
-
-func duplicateNameError(first, second, key string) error {
-	return errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
-		truncate(first, 100), truncate(second, 100), truncate(key, 100))
 }
 
 // inheritType returns the type of an untyped value that replaces old: the old type if the value is
@@ -403,12 +399,14 @@ func (f parsedFile) relatives() func(key string) string {
 }
 
 // joinKeys formats a list for a message.
-func joinKeys(keys []string) string {
-	const maxKeys = 100
-	if len(keys) > maxKeys {
-		return fmt.Sprintf("%s and %d more", strings.Join(keys[:maxKeys], ", "), len(keys)-maxKeys)
+func joinKeys(keys []string) string { return joinFirst(keys, 100) }
+
+// joinFirst formats a list for a message, and only counts the names after the first n.
+func joinFirst(names []string, n int) string {
+	if len(names) > n {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:n], ", "), len(names)-n)
 	}
-	return strings.Join(keys, ", ")
+	return strings.Join(names, ", ")
 }
 
 // sharedVariableNotes warns about the keys that share a variable name and involve the file.

@@ -189,17 +189,14 @@ func (r *jsonReader) valueNode(v typedValue, depth int) (docNode, error) {
 		return docNode{}, errBadRequest.errorf("more than %d levels of nesting", maxJSONDepth)
 	case !utf8.ValidString(v.Value):
 		return docNode{}, errBadRequest.errorf("the value is not valid UTF-8; encode binary data as base64")
-	case v.Type == "json" && jsontext.Value(v.Value).IsValid(jsontext.AllowDuplicateNames(true)):
+	case checkType(v.Value, v.Type) != nil:
+	case v.Type == "json":
 		return r.parse([]byte(v.Value), depth)
-	case v.Type == "number" && jsonNumber.MatchString(v.Value),
-		v.Type == "bool" && (v.Value == "true" || v.Value == "false"),
-		v.Type == "datetime" && isTOMLDatetime(v.Value):
+	case v.Type == "number", v.Type == "bool", v.Type == "datetime" && isTOMLDatetime(v.Value):
 		return docNode{kind: nodeKind(v.Type), text: v.Value}, nil
 	}
 	return docNode{kind: kindString, text: v.Value}, nil
 }
-
-var jsonNumber = regexp.MustCompile(`^-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?$`)
 
 // quotedCharacter matches the part of a syntax error that quotes a character of the input.
 var quotedCharacter = regexp.MustCompile(`invalid character '(\\[^ ]+|.)'`)

@@ -4,7 +4,6 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -80,7 +79,7 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 
 // entryNotFound returns the 404 for an entry that does not exist as of revision rev.
 func (c *request) entryNotFound(v *view, rev uint64) error {
-	if c.ref.when == "" {
+	if !c.ref.isPast() {
 		return v.namespace(c.ns).notFoundError(c.ns, c.key)
 	}
 	if err := v.checkNamespaceExisted(c.ns); err != nil {
@@ -392,22 +391,11 @@ func (s *server) listNamespaces(c *request) error {
 // namespaces that they cover, so that a client can find all rules without reading every namespace.
 // It also reports whether one of its keys is the list of recipients, which is not a setting.
 func (v *view) listedNamespaceJSON(n *namespace) []byte {
-	item := slices.Clip(bytes.TrimSuffix(n.apiJSON(), []byte("}")))
-	if targets := strings.Fields(v.valueOrEmpty(n.Path, rulesKey)); len(targets) > 0 {
-		item = slices.Concat(item, []byte(`,"rulesFor":`), marshalInTx(targets))
-	}
-	if v.entry(n.Path, recipientsKey) != nil {
-		item = append(item, `,"hasRecipients":true`...)
-	}
-	return append(item, '}')
-}
-
-// valueOrEmpty returns the value of a key, or "" if the key does not exist.
-func (v *view) valueOrEmpty(ns, key string) string {
-	if e := v.entry(ns, key); e != nil {
-		return e.Value
-	}
-	return ""
+	return marshalInTx(struct {
+		namespace
+		RulesFor      []string `json:"rulesFor,omitempty"`
+		HasRecipients bool     `json:"hasRecipients,omitzero"`
+	}{n.public(), strings.Fields(v.valueOrEmpty(n.Path, rulesKey)), v.entry(n.Path, recipientsKey) != nil})
 }
 
 // getNamespace returns a namespace's metadata, with its revision as the ETag.

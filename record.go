@@ -161,18 +161,20 @@ func (n *namespace) notFoundError(ns, key string) error {
 	return errNotFound.errorf(frozenNoKey+" in namespace %s", key, ns)
 }
 
-// apiJSON returns the namespace as the API presents it, without the internal fields.
+// public returns the namespace as the API presents it, without the internal fields.
+func (n *namespace) public() namespace {
+	return namespace{Path: n.Path, nsMeta: n.nsMeta, CreatedAt: n.CreatedAt, Keys: n.Keys, Revision: n.Revision}
+}
+
 func (n *namespace) apiJSON() []byte {
-	public := namespace{Path: n.Path, nsMeta: n.nsMeta, CreatedAt: n.CreatedAt, Keys: n.Keys, Revision: n.Revision}
-	data, _ := json.Marshal(&public) // cannot fail: the strings were validated
+	data, _ := json.Marshal(n.public()) // cannot fail: the strings were validated
 	return data
 }
 
 // eventValue returns the metadata as the old or new value of an event.
 func (m nsMeta) eventValue() *string {
 	data, _ := json.Marshal(m)
-	value := string(data)
-	return &value
+	return new(string(data))
 }
 
 // namespace returns the record of ns, even if it is deleted, or nil if it never existed.
@@ -264,6 +266,17 @@ func (v *view) record(bucket, key []byte) *record {
 func (v *view) entry(ns, key string) *entry {
 	return v.record(bucketEntries, entryKey(ns, key)).entry()
 }
+
+// value returns the value and the type of a key, which are empty if the key does not exist.
+func (v *view) value(ns, key string) typedValue {
+	if e := v.entry(ns, key); e != nil {
+		return typedValue{e.Value, e.Type}
+	}
+	return typedValue{}
+}
+
+// valueOrEmpty returns the value of a key, or "" if the key does not exist.
+func (v *view) valueOrEmpty(ns, key string) string { return v.value(ns, key).Value }
 
 // recordOrTombstone returns the record or the tombstone of a key, or nil if it has neither.
 func (v *view) recordOrTombstone(key []byte) *record {

@@ -143,7 +143,7 @@ func (ev *event) removePastValues(current uint64) (removed []string) {
 // no longer covers the key, which makes that part of its change permanent. One that would delete
 // the key still does.
 func (p *redactionPlan) addReverts(v *view, ns string) {
-	cache := map[uint64]*revert{}
+	cache := revertCache{}
 	for r := range v.reverts(0) {
 		prior := r.Keys[p.key]
 		if r.Namespace != ns || prior.Value == nil {
@@ -205,7 +205,7 @@ func (b *batch) applyRedact(c *command) *result {
 	for _, r := range p.reverts {
 		rec.Reverts = append(rec.Reverts, r.revision)
 		if len(r.Keys) == 0 {
-			b.delete(bucketReverts, uint64Bytes(r.revision))
+			b.deleteRevert(r)
 		} else {
 			b.putRevert(r)
 		}

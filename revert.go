@@ -36,6 +36,15 @@ type priorValue struct {
 	redacted bool // the value is unavailable; only events yield this, because no revert stores it
 }
 
+// priorValue returns the state that w is about to replace.
+func (v *view) priorValue(ns string, w keyWrite) priorValue {
+	prior := priorValue{Revision: v.modRevision(ns, w.Key)}
+	if w.old != nil {
+		prior.Value, prior.Type = &w.oldEntry.Value, w.oldEntry.Type
+	}
+	return prior
+}
+
 func parseRevert(key, value []byte) *revert {
 	r := decodeStored[revert](key, value[8:])
 	r.revision = binary.BigEndian.Uint64(key)
@@ -145,11 +154,7 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 			if !w.isSecret() {
 				continue
 			}
-			prior := priorValue{Revision: v.modRevision(cmd.NS, w.Key)}
-			if w.old != nil {
-				prior.Value = &w.oldEntry.Value
-			}
-			if old := v.permanentValue(w.Key, prior, cache).Value; old != nil && !isEncrypted(*old) {
+			if old := v.permanentValue(w.Key, v.priorValue(cmd.NS, w), cache).Value; old != nil && !isEncrypted(*old) {
 				return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
 					truncate(w.Key, 100))
 			}
@@ -174,11 +179,7 @@ func (b *batch) addRevert(c *command, writes []keyWrite) {
 		Comment:   c.Comment,
 	}
 	for _, w := range writes {
-		prior := priorValue{Revision: b.modRevision(c.NS, w.Key)}
-		if w.old != nil {
-			prior.Value, prior.Type = &w.oldEntry.Value, w.oldEntry.Type
-		}
-		r.Keys[w.Key] = prior
+		r.Keys[w.Key] = b.priorValue(c.NS, w)
 	}
 	b.putRevert(r)
 }

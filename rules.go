@@ -226,6 +226,7 @@ func (s *server) ruleNotes(ns string) []string {
 		return nil
 	}
 
+	const maxNamed = 5
 	note := fmt.Sprintf("%d validation rules now apply to ", set.count)
 	if set.count == 1 {
 		note = "1 validation rule now applies to "
@@ -233,14 +234,14 @@ func (s *server) ruleNotes(ns string) []string {
 	if covered == nil {
 		return []string{note + strings.Join(set.targets, " ") + ", but no such namespace exists yet"}
 	}
-	note += joinNames(covered)
+	note += joinFirst(covered, maxNamed)
 
 	keys, tooLarge, complete := s.violatingKeys(covered, set, time.Now().Add(time.Second))
 	if keys != nil {
-		note += "; existing values that violate a rule are kept: " + joinNames(keys)
+		note += "; existing values that violate a rule are kept: " + joinFirst(keys, maxNamed)
 	}
 	if tooLarge != nil {
-		note += "; existing values that are too large to be checked: " + joinNames(tooLarge)
+		note += "; existing values that are too large to be checked: " + joinFirst(tooLarge, maxNamed)
 	}
 	if !complete {
 		note += "; there are too many values to check them all"
@@ -309,15 +310,6 @@ func (s *server) listRuleNamespaces(c *request) error {
 		}
 		return nil
 	})
-}
-
-// joinNames formats a list for a message, abbreviating a long one.
-func joinNames(names []string) string {
-	const limit = 5
-	if len(names) > limit {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
-	}
-	return strings.Join(names, ", ")
 }
 
 // maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.

@@ -23,7 +23,7 @@ type historyGuard struct {
 
 	mu        sync.Mutex           // guards the fields below
 	checked   map[string]time.Time // by node ID: when the latest comparison started
-	conflicts map[string]error     // by node ID: proof that the histories differ
+	conflicts map[string]error     // by node ID: proof that the histories differ, or nil
 }
 
 // conflict returns an error if the peer is known to have a different history.
@@ -58,11 +58,7 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 	}
 	h.checked[id] = started
 	isNew = conflict != nil && h.conflicts[id] == nil
-	if conflict == nil {
-		delete(h.conflicts, id)
-	} else {
-		h.conflicts[id] = conflict
-	}
+	h.conflicts[id] = conflict
 	return isNew
 }
 

@@ -325,7 +325,7 @@ func (s *store) waitUntil(ctx context.Context, cond func(*appliedState) bool) bo
 // or from raft.NewRaft.
 func (s *store) restore(r io.Reader) error {
 	tmp := s.path() + restoreSuffix
-	f, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := createPrivate(tmp)
 	if err != nil {
 		return err
 	}

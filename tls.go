@@ -8,7 +8,6 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/hex"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -289,7 +288,4 @@ const missingIntermediate = "the intermediate certificate is missing; append it 
 
 // fingerprint returns the SHA-256 of a certificate in hex. "openssl x509 -fingerprint -sha256"
 // prints the same digits with colons.
-func fingerprint(cert *x509.Certificate) string {
-	sum := sha256.Sum256(cert.Raw)
-	return hex.EncodeToString(sum[:])
-}
+func fingerprint(cert *x509.Certificate) string { return fmt.Sprintf("%x", sha256.Sum256(cert.Raw)) }

@@ -247,8 +247,8 @@ func (u *usageLog) load(dir string, log *slog.Logger) {
 // saveEvery saves the summary in dir at an interval, and once more when ctx is done. A failure
 // is only logged, and so it always returns nil.
 //
-// Requests wait for u.mu, so it is held only to copy the summary. The file is not synced, because that
-// would compete with the syncs of the Raft log, and load tolerates any damage.
+// Requests wait for u.mu, so it is held only to copy the summary. The file is not synced, because
+// that would compete with the syncs of the Raft log, and load tolerates any damage.
 func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir string, log *slog.Logger) error {
 	for running, failed := true, false; running; {
 		running = sleepContext(ctx, interval)
@@ -314,10 +314,8 @@ func (s *server) listReaders(c *request) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{"by", "apiKey"} {
-		if c.query.Has(name) && c.query.Get(name) == "" {
-			return errBadRequest.errorf("parameter %s is empty; give it a value or omit it", name)
-		}
+	if err := c.checkNotEmpty("by", "apiKey"); err != nil {
+		return err
 	}
 	fresh, err := s.awaitFreshness(c)
 	if err != nil {

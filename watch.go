@@ -18,7 +18,7 @@ import (
 
 // withLongPoll turns a read into a long poll if the request has ?wait. While read would respond
 // with 304 Not Modified or 404 Not Found, the request blocks and retries whenever its topic changes.
-func (s *server) withLongPoll(topic func(*request) string, read func(*request) error) func(*request) error {
+func (s *server) withLongPoll(topic func(*request) string, read handler) handler {
 	return func(c *request) error {
 		if !c.query.Has("wait") {
 			return read(c)
@@ -119,7 +119,7 @@ func (c *request) extendDeadline(d time.Duration) {
 
 // withEventStream serves the audit log as an event stream if the client prefers one, and calls list
 // otherwise.
-func (s *server) withEventStream(list func(*request) error) func(*request) error {
+func (s *server) withEventStream(list handler) handler {
 	return func(c *request) error {
 		c.w.Header().Add("Vary", "Accept")
 		if c.prefers("text/event-stream") {

@@ -200,9 +200,9 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 	})
 }
 
-// plaintextSpellings finds the keys that cmd adds in plaintext next to a secret with the same variable
-// name, which probably holds the same credential. It returns both keys of each pair, and descriptions
-// of the pairs. existing includes every stored key that has the variable name of an added one.
+// plaintextSpellings finds the keys that cmd adds in plaintext next to a secret with the same
+// variable name, which probably holds the same credential. It returns both keys of each pair, and
+// a description of each. existing includes the stored keys that have the name of an added one.
 func (v *view) plaintextSpellings(cmd *command, existing map[string]bool) (keys, pairs []string) {
 	if len(existing) == 0 {
 		return nil, nil
