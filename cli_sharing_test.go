@@ -152,12 +152,12 @@ func TestFirstRuleAsks(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).leader()
 	s := newShell(t, adminKey, n)
-	own, host, stranger := s.newAgeKey("key"), newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
-	n.put(t, "shop", recipientsKey, own+" "+stranger)
+	own, host, unnamed := s.newAgeKey("key"), newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
+	n.put(t, "shop", recipientsKey, own+" "+unnamed)
 	s.wantExit(0, "hunter2", "set shop -secret K")
-	s.wantExit(1, "", "share -always -y shop hosts "+host, "shop: you, added to shop by ops@test", abbreviateKey(stranger))
+	s.wantExit(1, "", "share -always -y shop hosts "+host, "shop: you, added to shop by ops@test", abbreviateKey(unnamed))
 
-	prompts, replies := []string{"shop: you,", "shop: " + abbreviateKey(stranger) + ",", "now and in future?"}, []string{"y\n", "n\n", "y\n"}
+	prompts, replies := []string{"shop: you,", "shop: " + abbreviateKey(unnamed) + ",", "now and in future?"}, []string{"y\n", "n\n", "y\n"}
 	code, out := s.runInTerminal(func(printed string) string {
 		if len(prompts) > 0 && strings.Contains(printed, prompts[0]) {
 			s.ptmx.WriteString(replies[0])
@@ -179,7 +179,7 @@ func TestLastRuleResetsListAfterConflict(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).leader()
 	s := newShell(t, adminKey, n)
-	spare, stranger := newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
+	spare, writer := newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
 	s.wantExit(0, "", "share -always -y * spare "+spare)
 	s.wantExit(0, "", "share -always -y shop ana "+s.newAgeKey("key"))
 	s.wantExit(0, "hunter2", "set shop -secret K")
@@ -187,7 +187,7 @@ func TestLastRuleResetsListAfterConflict(t *testing.T) {
 	var writes atomic.Int32
 	proxy := newWriteProxy(t, n, false, func() {
 		if writes.Add(1) == 2 {
-			n.put(t, "shop", recipientsKey, stranger)
+			n.put(t, "shop", recipientsKey, writer)
 		}
 	})
 	s.env = append(s.env, "CONFMAN_URL="+proxy.url)

@@ -39,6 +39,8 @@ func (v *view) sharingRules() addressBook {
 	return book
 }
 
+// enforcesSharing reports whether opShare has been applied. The format shows that only as long as
+// no other op reaches it, which TestOnlyShareActivatesRules checks.
 func (v *view) enforcesSharing() bool { return v.format() >= ops[opShare].format }
 
 // recipientsOf returns the recipients of a namespace, without names.

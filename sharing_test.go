@@ -17,6 +17,7 @@ import (
 	"filippo.io/age/armor"
 	"github.com/go-json-experiment/json"
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
 )
 
 const sharingWriterKey = "sharing-writer-0123456789abcdef"
@@ -290,6 +291,25 @@ func TestEarlierRulesStayInert(t *testing.T) {
 	check(false, "delete it first")
 	ts.apply(&command{Op: opShare})
 	check(true, "")
+}
+
+// TestOnlyShareActivatesRules checks that no other op puts a planted rule in force by raising the
+// format, because checkRuleChanges looks for those only before opShare.
+func TestOnlyShareActivatesRules(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand(namesNamespace, "...rule/prod/planted", newIdentity(t).Recipient().String()))
+	for name, op := range ops {
+		err := ts.st.db.Update(func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(op.format)) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		managed, err := inView(ts.st, func(v *view) bool { return v.recipientsOf("prod").Managed })
+		if err != nil || managed != (name == opShare) {
+			t.Errorf("op %s, format %d: got managed %v and error %v; if another op raises the format this far, "+
+				"enforcesSharing needs its own record of opShare, also for stores of format 4", name, op.format, managed, err)
+		}
+	}
 }
 
 func TestPatternsOverlap(t *testing.T) {
