@@ -285,14 +285,13 @@ func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error)
 }
 
 // warnReadmitted names the people to whom a copy or a rollback gives access by bringing back a list
-// of public keys, or a ciphertext that is encrypted to someone who is not a recipient.
+// of public keys, or a ciphertext that is encrypted to someone who is not a recipient. It fails
+// if checkRuleRemoval refuses the changes.
 func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []difference) error {
 	var lists, secrets []difference
-	var copied []string
+	var previewed []change
 	for _, d := range changes {
-		if !w.isBatch() {
-			copied = append(copied, d.Key)
-		}
+		previewed = append(previewed, d.change())
 		switch {
 		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
 		case isEncrypted(d.To.Value):
@@ -301,7 +300,12 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 			lists = append(lists, d)
 		}
 	}
-	warnDirectRuleChange(w.ns, copied)
+	if err := c.checkRuleRemoval(ctx, w.ns, previewed); err != nil {
+		return err
+	}
+	if !w.isBatch() { // otherwise warnAboutRecipients sees the changes
+		warnDirectRuleChange(w.ns, previewed)
+	}
 	if lists == nil && secrets == nil {
 		return nil
 	}

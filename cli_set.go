@@ -617,6 +617,11 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, current namespaceDat
 
 // submit sends a write, scheduling a revert if -revert was given.
 func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
+	if !w.dryRun {
+		if err := c.checkRuleRemoval(ctx, w.ns, w.changes); err != nil {
+			return writeResult{}, err
+		}
+	}
 	w.revert = c.revert
 	result, err := c.writeSettings(ctx, w)
 	result.localizeRevertNotes()

@@ -53,7 +53,7 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	for _, ch := range w.changes {
 		values[ch.Key] = ch.Value
 	}
-	warnDirectRuleChange(w.ns, slices.Collect(maps.Keys(values)))
+	warnDirectRuleChange(w.ns, w.changes)
 	hasSecret := slices.ContainsFunc(slices.Collect(maps.Values(values)), func(v *string) bool { return v != nil && isEncrypted(*v) })
 	if !hasSecret && values[recipientsKey] == nil {
 		return
@@ -80,11 +80,38 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 }
 
 // warnDirectRuleChange warns about a command that changes rules like any other setting.
-func warnDirectRuleChange(ns string, keys []string) {
-	if ns == namesNamespace && slices.ContainsFunc(keys, isSharingRule) {
-		warnf(`unlike "share -always" and "unshare -always", this re-encrypts nothing and resets no %s; `+
-			`review "confman share", then run "confman reseal '*'"`, recipientsKey)
+func warnDirectRuleChange(ns string, changes []change) {
+	if ns == namesNamespace && slices.ContainsFunc(changes, func(ch change) bool { return isSharingRule(ch.Key) }) {
+		warnf(`unlike "share -always" and "unshare -always", this re-encrypts nothing; ` +
+			`review "confman share", then run "confman reseal '*'"`)
 	}
+}
+
+// checkRuleRemoval refuses changes to ns that remove the last rule of a namespace. Its list, which
+// any writer may have edited, would take effect. Only unshare resets that.
+func (c *cli) checkRuleRemoval(ctx context.Context, ns string, changes []change) error {
+	for _, ch := range changes {
+		if ns != namesNamespace || !isSharingRule(ch.Key) || ch.Value != nil {
+			continue
+		}
+		book, err := c.loadAddressBook(ctx)
+		if err != nil {
+			return err
+		}
+		rule, after := parseSharingRule(ch.Key, ""), book.with(changes)
+		namespaces, err := c.findSecrets(ctx, rule.pattern)
+		if err != nil {
+			return err
+		}
+		for _, n := range namespaces {
+			if n.sharing.Managed && !after.recipientsOf(n.name, "").Managed {
+				return fmt.Errorf(`%s would lose its last sharing rule, and any writer may have edited its %s; `+
+					`run "confman unshare -always %s %s", which resets that`,
+					n.name, recipientsKey, shellQuote(rule.pattern), shellQuote(rule.name))
+			}
+		}
+	}
+	return nil
 }
 
 // errManaged explains why share or unshare cannot change a managed namespace. It names the rules
