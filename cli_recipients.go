@@ -38,6 +38,11 @@ func (b addressBook) write(lists map[string][]string) writeRequest {
 	return w
 }
 
+// withLists returns a copy of b after the write of lists.
+func (b addressBook) withLists(lists map[string][]string) addressBook {
+	return b.with(b.write(lists).changes)
+}
+
 // A listHistory holds the changes to lists of public keys, newest first.
 type listHistory []event
 
@@ -114,6 +119,11 @@ func (c *cli) loadRoster(ctx context.Context) (r roster, err error) {
 // isUser reports whether the user is the given actor of the audit log.
 func (r roster) isUser(actor string) bool { return actor != "" && actor == r.user.Actor }
 
+func (r roster) isUnrestrictedAdmin() bool { return r.user.caller().canEverywhere(admin) }
+
+// caller returns the user's permissions, as the server checks them.
+func (id identity) caller() caller { return caller{grants: id.Grants} }
+
 // describe returns a public key's current or former name. It always includes the abbreviated key,
 // because a writer of confman.names can give a key any name.
 func (r roster) describe(key string) string {
@@ -143,12 +153,8 @@ func (r roster) describeAll(keys []string) string {
 // describeFingerprints is like describeAll. It looks for the public keys in the history of
 // confman.names and of a recipient list.
 func (r roster) describeFingerprints(fingerprints []keyFingerprint, list listHistory) string {
-	known := slices.Concat(r.own, r.names.publicKeys(), list.publicKeys())
-	for name := range r.book {
-		known = append(known, r.book.publicKeys(name)...)
-	}
 	byFingerprint := map[keyFingerprint]string{}
-	for _, key := range known {
+	for _, key := range slices.Concat(r.own, r.book.allPublicKeys(), r.names.publicKeys(), list.publicKeys()) {
 		byFingerprint[fingerprintOf(key)] = key
 	}
 	var names []string
@@ -409,6 +415,7 @@ type secretNamespace struct {
 	name    string
 	data    namespaceData
 	list    []string       // empty if there is no AGE_RECIPIENTS
+	history listHistory    // of the list
 	secrets []storedSecret // sorted by key
 	sharing recipientList
 }
@@ -427,6 +434,9 @@ func (c *cli) readSecrets(ctx context.Context, ns string) (secretNamespace, erro
 		case isEncrypted(e.Value):
 			n.secrets = append(n.secrets, storedSecret{e, readLabel(e.Value)})
 		}
+	}
+	if n.history, err = c.loadListHistory(ctx, ns, recipientsKey); err != nil {
+		return n, err
 	}
 	n.sharing, err = c.loadRecipientList(ctx, ns)
 	return n, err
@@ -536,10 +546,6 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 	if !slices.Equal(list, n.list) && len(list) > 0 {
 		p.values[recipientsKey] = strings.Join(list, " ")
 	}
-	history, err := c.loadListHistory(ctx, n.name, recipientsKey)
-	if err != nil {
-		return p, err
-	}
 	omitted, dropped := grouping{}, grouping{}
 	for _, s := range n.secrets {
 		if s.label.isForeign(n.name) {
@@ -552,7 +558,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 			p.left[s.Key] = err
 			continue
 		}
-		recorded, err := c.recordedRecipients(ctx, r, s, list, history)
+		recorded, err := c.recordedRecipients(ctx, r, s, list, n.history)
 		switch {
 		case err == errRedactedList && len(add) > 0 && !containsAll(slices.Concat(add, r.own), list):
 			// Sharing must not lock out the other recipients. Only a removal is worth that.
@@ -596,7 +602,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 			omitted.add(r.describeAll(missing), s.Key)
 		}
 		if outside := s.label.outside(slices.Concat(n.list, list)); len(outside) > 0 && !n.sharing.Managed {
-			dropped.add(r.describeFingerprints(outside, history), s.Key)
+			dropped.add(r.describeFingerprints(outside, n.history), s.Key)
 		}
 	}
 	p.notes = slices.Concat(p.notes,

@@ -246,7 +246,12 @@ func checkRecipients(values map[string]string) error {
 			return fmt.Errorf(`%s is empty; check for an unset variable, or remove it with "confman rm"`, recipientsKey)
 		}
 	}
-	recipients, err := parseRecipients(values[recipientsKey])
+	return checkRecipientList(values[recipientsKey])
+}
+
+// checkRecipientList returns an error unless a list is empty, or a secret can be encrypted to it.
+func checkRecipientList(list string) error {
+	recipients, err := parseRecipients(list)
 	if err != nil || len(recipients) == 0 {
 		return err
 	}
@@ -599,7 +604,7 @@ func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, lis
 	if err := c.warnCanceledReverts(ctx, p); err != nil {
 		return err
 	}
-	if err := c.confirmReseal(ctx, r, p); err != nil {
+	if err := c.confirmReseal(r, p); err != nil {
 		return err
 	}
 	if err := c.applyReencryption(ctx, p); err != nil {
@@ -611,20 +616,16 @@ func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, lis
 
 // confirmReseal names the public keys that gain access, and asks for confirmation if a user is
 // present or if someone else listed one of them.
-func (c *resealCmd) confirmReseal(ctx context.Context, r roster, p reencryption) error {
+func (c *resealCmd) confirmReseal(r roster, p reencryption) error {
 	if p.sharing.Managed { // the rules are trusted, but a secret without a label may come from anywhere
 		if slices.ContainsFunc(p.secrets, func(s storedSecret) bool { return !s.label.exists() }) {
 			return c.confirm("re-encrypt the secrets of " + p.name + ", including those without a label?")
 		}
 		p.gains = nil
 	}
-	history, err := c.loadListHistory(ctx, p.name, recipientsKey)
-	if err != nil {
-		return err
-	}
 	mustAsk := isInteractive() && (p.losesAccess || len(p.gains) > 0)
 	for _, key := range slices.Sorted(maps.Keys(p.gains)) {
-		o := r.originOf(key, p.name, history)
+		o := r.originOf(key, p.name, p.history)
 		warnf("%s, %s, gains access to %s", r.describe(key), o, truncate(strings.Join(p.gains[key], ", "), 500))
 		mustAsk = mustAsk || !r.isUser(o.addition.Actor)
 	}

@@ -94,6 +94,11 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 	}
+
+	if c.comment != "" && !r.user.caller().can(admin, namesNamespace) {
+		c.comment = normalizeComment(sharedWith + name + ": " + c.comment)
+	}
+	c.comment = cmp.Or(c.comment, sharedWith+name)
 	if c.always {
 		return c.addRules(ctx, r, pattern, name, keys, details)
 	}
@@ -101,11 +106,6 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-
-	if c.comment != "" && !(caller{grants: r.user.Grants}).can(admin, namesNamespace) {
-		c.comment = normalizeComment(sharedWith + name + ": " + c.comment)
-	}
-	c.comment = cmp.Or(c.comment, sharedWith+name)
 	if len(plans) == 0 {
 		fmt.Printf("%s is already a recipient\n", name)
 	} else if err := c.apply(ctx, plans, fmt.Sprintf("share these secrets with %s (public key %s)?", name, details)); err != nil {
@@ -142,7 +142,7 @@ func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name st
 	var described []string
 	for _, key := range keys {
 		o := r.originIn(name, key)
-		if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
+		if c.yes && !c.isTrusted(ctx, r, o.addition.Actor) {
 			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %[3]s age1..."`,
 				abbreviateKey(key), o, name, target)
 		}
@@ -155,9 +155,12 @@ func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name st
 	return details, nil
 }
 
-// isUnrestrictedAdmin reports whether an actor has API keys, all of which may write everywhere. It
-// is false if the user may not list API keys.
-func (c *cli) isUnrestrictedAdmin(ctx context.Context, actor string) bool {
+// isTrusted reports whether an actor is the user, or has API keys, all of which may write
+// everywhere. The latter is false if the user may not list API keys.
+func (c *shareCmd) isTrusted(ctx context.Context, r roster, actor string) bool {
+	if r.isUser(actor) {
+		return true
+	}
 	keys, _ := c.listAPIKeys(ctx)
 	keys = slices.DeleteFunc(keys, func(k keyInfo) bool { return k.Principal != actor })
 	return actor != "" && len(keys) > 0 && !slices.ContainsFunc(keys, func(k keyInfo) bool {
@@ -199,7 +202,7 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 			continue
 		}
 		list := uniqueStrings(n.effectiveList(r), keys)
-		if err := checkRecipients(map[string]string{recipientsKey: strings.Join(list, " ")}); err != nil {
+		if err := checkRecipientList(strings.Join(list, " ")); err != nil {
 			return nil, fmt.Errorf("nothing was changed in %s: %w", n.name, err)
 		}
 		p, err := c.planReencryption(ctx, r, n, list, keys)
@@ -385,6 +388,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	if isKeyAsName(name) {
 		return errPrivateKeyAsName
 	}
+	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
 	if c.always {
 		return c.removeRules(ctx, pattern, name)
 	}
@@ -406,14 +410,10 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	}
 
 	m := removal{name: name, everywhere: slices.Contains(splitPatterns(pattern), "*"), isRedacted: r.names.of(name).isRedacted()}
-	if m.keys, err = c.keysToRemove(ctx, r, name, namespaces); err != nil {
-		return err
-	}
+	m.keys = r.keysToRemove(name, namespaces)
 	m.identified = slices.Concat(m.keys, r.own)
 	m.identified = slices.AppendSeq(m.identified, maps.Keys(r.book.names()))
-	if err := c.reportUnnamed(ctx, r, &m, namespaces); err != nil {
-		return err
-	}
+	c.reportUnnamed(ctx, r, &m, namespaces)
 	if len(m.keys) == 0 && !m.isRedacted {
 		return errors.Join(fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name),
 			errors.Join(m.undone...))
@@ -431,7 +431,6 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		return cmp.Or(errors.Join(m.undone...), fmt.Errorf("%s is not a recipient", name))
 	}
 
-	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
 	if len(m.names) > 0 {
 		warnf("removing the public keys of %s from %s (%s)", name, namesNamespace, strings.Join(slices.Sorted(maps.Keys(m.names)), ", "))
 	}
@@ -447,23 +446,16 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 
 // keysToRemove returns the public keys that an argument of unshare identifies. A name includes its
 // former keys, unless they now belong to another name.
-func (c *unshareCmd) keysToRemove(ctx context.Context, r roster, name string, namespaces []secretNamespace) ([]string, error) {
+func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string {
 	if recipients, err := parseRecipients(name); err == nil && len(recipients) == 1 {
-		return splitRecipients(name), nil
+		return splitRecipients(name)
 	}
 	if suffix, ok := strings.CutPrefix(name, "..."); ok && len(suffix) >= abbreviatedKeyLen {
-		known := r.names.publicKeys()
-		for name := range r.book {
-			known = uniqueStrings(known, r.book.publicKeys(name))
-		}
+		known := uniqueStrings(r.names.publicKeys(), r.book.allPublicKeys())
 		for _, n := range namespaces {
-			history, err := c.loadListHistory(ctx, n.name, recipientsKey)
-			if err != nil {
-				return nil, err
-			}
-			known = uniqueStrings(known, n.effectiveList(r), history.publicKeys())
+			known = uniqueStrings(known, n.effectiveList(r), n.history.publicKeys())
 		}
-		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) }), nil
+		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })
 	}
 	keys, former := r.book.publicKeys(name), r.names.of(name).publicKeys()
 	for _, rule := range r.book.rules() {
@@ -485,14 +477,14 @@ func (c *unshareCmd) keysToRemove(ctx context.Context, r roster, name string, na
 			keys = append(keys, key)
 		}
 	}
-	return keys, nil
+	return keys
 }
 
 // reportUnnamed names the remaining recipients that have no name, and who added them. One that the
 // person added, or that was shared under their name, may well be theirs.
-func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, namespaces []secretNamespace) error {
+func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, namespaces []secretNamespace) {
 	if m.isRedacted { // reportSuspects covers all of them
-		return nil
+		return
 	}
 	aliases := []string{strings.ToLower(m.name)}
 	apiKeys, _ := c.listAPIKeys(ctx) // only an unrestricted admin may
@@ -521,22 +513,14 @@ func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, na
 		report(key, r.originIn(alwaysRecipient, key))
 	}
 	for _, n := range namespaces {
-		var history listHistory
 		for _, recipient := range n.sharing.Recipients {
 			key := recipient.PublicKey
 			if recipient.Name != "" || slices.Contains(m.identified, key) || slices.Contains(always, key) {
 				continue
 			}
-			if history == nil {
-				var err error
-				if history, err = c.loadListHistory(ctx, n.name, recipientsKey); err != nil {
-					return err
-				}
-			}
-			report(key, r.originOf(key, n.name, history))
+			report(key, r.originOf(key, n.name, n.history))
 		}
 	}
-	return nil
 }
 
 // suspects returns the public keys on a list that may be former keys of the person.
@@ -602,7 +586,12 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 // planManagedRemoval is planNamespace for a managed namespace, which only unshare '*' changes.
 func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *removal, n secretNamespace) error {
 	isListed := containsAny(n.sharing.publicKeys(), m.keys)
-	theirs := n.without(func(s storedSecret) bool { return !s.label.mayInclude(m.keys) && !m.isSuspect(s.label) }).secrets
+	var theirs []string
+	for _, s := range n.secrets {
+		if s.label.mayInclude(m.keys) || m.isSuspect(s.label) {
+			theirs = append(theirs, s.Key)
+		}
+	}
 	next := n.sharing
 	switch {
 	case !isListed && len(theirs) == 0:
@@ -618,14 +607,10 @@ func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *remova
 		return nil
 	}
 	p, err := c.planManaged(ctx, r, n, next)
-	theirs = slices.DeleteFunc(theirs, func(s storedSecret) bool { return p.left[s.Key] == nil })
+	theirs = slices.DeleteFunc(theirs, func(key string) bool { return p.left[key] == nil })
 	if len(theirs) > 0 {
-		var keys []string
-		for _, s := range theirs {
-			keys = append(keys, s.Key)
-		}
 		m.undone = append(m.undone, fmt.Errorf(`%s: %s may still decrypt %s; a recipient must run "confman reseal %[1]s"`,
-			n.name, m.name, joinKeys(keys)))
+			n.name, m.name, joinKeys(theirs)))
 	}
 	m.plans = append(m.plans, p)
 	return err
@@ -633,7 +618,7 @@ func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *remova
 
 // planNames removes the public keys from every entry of confman.names, including rules and "always".
 func (m *removal) planNames(r roster) {
-	if !(caller{grants: r.user.Grants}).canEverywhere(reader) {
+	if !r.user.caller().canEverywhere(reader) {
 		m.undone = append(m.undone, errors.New("your API key cannot read every namespace; ask an unrestricted admin to repeat this"))
 	}
 	m.reportSuspects(namesNamespace+"/"+alwaysRecipient, r.book.publicKeys(alwaysRecipient))
@@ -648,7 +633,7 @@ func (m *removal) planNames(r roster) {
 	switch {
 	case len(rules) == 0 || r.book.rules() == nil:
 	case r.isUnrestrictedAdmin():
-		m.rules = r.book.with(r.book.write(m.names).changes)
+		m.rules = r.book.withLists(m.names)
 	default:
 		maps.DeleteFunc(m.names, func(key string, _ []string) bool { return decidesRecipients(key) })
 		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the sharing rules %s", joinKeys(rules)))

@@ -16,9 +16,6 @@ import (
 	"time"
 )
 
-// splitPatterns parses a comma-separated list of namespaces and patterns.
-func splitPatterns(list string) patterns { return strings.Split(list, ",") }
-
 func checkPatterns(list string) error {
 	if splitPatterns(list).validate() != nil {
 		return fmt.Errorf("expected namespaces or patterns such as 'shop-*,*-dev', not %q", truncate(list, 100))
@@ -132,12 +129,13 @@ func (n secretNamespace) errManaged(command, name string, keys []string) error {
 
 var errRulesNeedAdmin = errors.New("only an admin of all namespaces may change sharing rules")
 
-func (r roster) isUnrestrictedAdmin() bool { return caller{grants: r.user.Grants}.canEverywhere(admin) }
-
 // A ruleChange is a write to confman.names that adds or removes sharing rules.
 type ruleChange struct {
 	pattern string
 	lists   map[string][]string // the new public keys, by key of confman.names
+
+	// Unmanaged namespaces follow a change to "always": they gain and lose these public keys.
+	add, remove []string
 }
 
 // request returns the write. It depends on "always", which the user has reviewed.
@@ -149,7 +147,7 @@ func (rc ruleChange) request(book addressBook) writeRequest {
 
 // addRules implements share -always.
 func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string, keys []string, details string) error {
-	rc := ruleChange{pattern, map[string][]string{name: uniqueStrings(r.book.publicKeys(name), keys)}}
+	rc := ruleChange{pattern: pattern, add: keys, lists: map[string][]string{name: uniqueStrings(r.book.publicKeys(name), keys)}}
 	for _, p := range splitPatterns(pattern) {
 		key := sharingRuleKey(p, name)
 		rc.lists[key] = uniqueStrings(r.book.publicKeys(key), keys)
@@ -163,11 +161,11 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 			warnf("public key %s is already listed as %s", abbreviateKey(key), owner)
 		}
 	}
-	after := r.book.with(rc.request(r.book).changes)
+	after := r.book.withLists(rc.lists)
 	if r.book.rules() == nil && after.rules() != nil { // until now, any writer of confman.names could add to "always"
 		for _, key := range r.book.publicKeys(alwaysRecipient) {
 			o := r.originIn(alwaysRecipient, key)
-			if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
+			if c.yes && !c.isTrusted(ctx, r, o.addition.Actor) {
 				return fmt.Errorf("nothing was changed: %s, %s, would be a recipient under every sharing rule; review that without -y", r.describe(key), o)
 			}
 			if !c.yes {
@@ -175,29 +173,24 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 			}
 		}
 	}
-	if err := c.adoptRecipients(ctx, r, rc, namespaces, after); err != nil {
+	if err := c.adoptRecipients(r, rc, namespaces, after); err != nil {
 		return err
 	}
-	c.comment = cmp.Or(c.comment, sharedWith+name)
 	question := fmt.Sprintf("share the secrets of %s with %s (public key %s), now and in future?", pattern, name, details)
-	return c.applyRuleChange(ctx, r, rc, namespaces, keys, nil, question)
+	return c.applyRuleChange(ctx, r, rc, namespaces, question)
 }
 
 // adoptRecipients asks about the recipients that namespaces would lose with their first rule, and
 // adds a rule to rc for each one that the user keeps.
-func (c *shareCmd) adoptRecipients(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, after addressBook) error {
+func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretNamespace, after addressBook) error {
 	var undecided []string
 	for _, n := range namespaces {
 		next := after.recipientsOf(n.name, "")
 		if n.sharing.Managed || !next.Managed {
 			continue
 		}
-		history, err := c.loadListHistory(ctx, n.name, recipientsKey)
-		if err != nil {
-			return err
-		}
 		for _, key := range withoutStrings(n.knownRecipients(r), next.publicKeys()) {
-			who := fmt.Sprintf("%s: %s, %s", n.name, r.describe(key), r.originOf(key, n.name, history))
+			who := fmt.Sprintf("%s: %s, %s", n.name, r.describe(key), r.originOf(key, n.name, n.history))
 			if c.yes || !isTerminal(os.Stdin) {
 				undecided = append(undecided, who)
 				continue
@@ -227,17 +220,14 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	if !r.isUnrestrictedAdmin() {
 		return errRulesNeedAdmin
 	}
-	rc := ruleChange{pattern, map[string][]string{}}
-	var removed []string // from "always"
-	var lost []string    // from any rule
+	rc := ruleChange{pattern: pattern, lists: map[string][]string{}}
+	var lost []string // from any rule
 	for _, p := range splitPatterns(pattern) {
 		key := sharingRuleKey(p, name)
 		stored := r.book.publicKeys(key)
 		if rc.lists[key] = nil; key == alwaysRecipient {
-			if removed, err = c.keysToRemove(ctx, r, name, nil); err != nil {
-				return err
-			}
-			rc.lists[key] = withoutStrings(stored, removed)
+			rc.remove = r.keysToRemove(name, nil)
+			rc.lists[key] = withoutStrings(stored, rc.remove)
 		}
 		if len(rc.lists[key]) == len(stored) {
 			return fmt.Errorf(`%s has no sharing rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
@@ -248,9 +238,7 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	if err != nil {
 		return err
 	}
-	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
-	after := r.book.with(rc.request(r.book).changes)
-	for _, rule := range append(after.rules(), sharingRule{"*", alwaysRecipient, after.publicKeys(alwaysRecipient)}) {
+	for _, rule := range r.book.withLists(rc.lists).allRules() {
 		overlaps := func(p string) bool { return patternsOverlap(p, rule.pattern) }
 		if containsAny(rule.keys, lost) && slices.ContainsFunc(splitPatterns(pattern), overlaps) {
 			warnf(`%s can still decrypt through the rule for %s in %s; "confman unshare '*' %s" removes every rule`,
@@ -258,7 +246,7 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 		}
 	}
 	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, name)
-	return c.applyRuleChange(ctx, r, rc, namespaces, nil, removed, fmt.Sprintf("remove the sharing rule for %s in %s?", name, pattern))
+	return c.applyRuleChange(ctx, r, rc, namespaces, fmt.Sprintf("remove the sharing rule for %s in %s?", name, pattern))
 }
 
 // prepareRuleChange checks that the server would accept a change, and returns the namespaces that it
@@ -270,11 +258,9 @@ func (c *cli) prepareRuleChange(ctx context.Context, r roster, rc ruleChange) ([
 	return c.findSecrets(ctx, rc.pattern)
 }
 
-// applyRuleChange stores rules after confirmation, and re-encrypts what it can. Unmanaged namespaces
-// follow a change to "always": they gain the public keys in add, and lose those in remove.
-func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, add, remove []string, question string) error {
-	w := rc.request(r.book)
-	after := r.book.with(w.changes)
+// applyRuleChange stores rules after confirmation, and re-encrypts what it can.
+func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, question string) error {
+	after := r.book.withLists(rc.lists)
 	var plans []reencryption
 	var errs []error
 	for _, n := range namespaces {
@@ -284,13 +270,13 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		if n.sharing.Managed || next.Managed {
 			p, err = c.planManaged(ctx, r, n, next)
 		} else {
-			list := withoutStrings(uniqueStrings(n.knownRecipients(r), add), remove)
-			if err := checkRecipients(map[string]string{recipientsKey: strings.Join(list, " ")}); len(list) > 0 && err != nil {
+			list := withoutStrings(uniqueStrings(n.knownRecipients(r), rc.add), rc.remove)
+			if err := checkRecipientList(strings.Join(list, " ")); err != nil {
 				return fmt.Errorf("nothing was changed: %s: %w", n.name, err)
 			}
 			p, err = c.planReencryption(ctx, r, n.without(func(s storedSecret) bool {
-				return s.label.isExactly(n.name, list) || s.label.exists() && add == nil && !s.label.mayInclude(remove)
-			}), list, add)
+				return s.label.isExactly(n.name, list) || s.label.exists() && rc.add == nil && !s.label.mayInclude(rc.remove)
+			}), list, rc.add)
 		}
 		if err != nil {
 			return err
@@ -304,12 +290,12 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		return err
 	}
 	for _, revert := range reverts {
-		errs = append(errs, revert.checkRuleChange(r.book, after, removal{plans: plans, keys: remove}))
+		errs = append(errs, revert.checkRuleChange(r.book, after, removal{plans: plans, keys: rc.remove}))
 	}
 	if err := c.confirmReencryptions(ctx, plans, question); err != nil {
 		return err
 	}
-	result, err := c.writeSettings(ctx, w)
+	result, err := c.writeSettings(ctx, rc.request(r.book))
 	if err != nil {
 		return err
 	}
@@ -430,9 +416,6 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 	case len(secrets) == 0:
 		warnf("no secrets found")
 	case c.json:
-		for i := range secrets { // not null
-			secrets[i].Findings = append([]finding{}, secrets[i].Findings...)
-		}
 		err = printJSONLines(secrets...)
 	default:
 		w := newTable("NAMESPACE\tKEY\tLAST SET\tNEEDS ATTENTION")
@@ -440,7 +423,7 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 		err = w.Flush()
 	}
 
-	if strings.Contains(pattern, "*") && !(caller{grants: user.Grants}).canEverywhere(reader) {
+	if strings.Contains(pattern, "*") && !user.caller().canEverywhere(reader) {
 		warnf("could not check the namespaces that your API key cannot read")
 	}
 	for _, code := range slices.Sorted(maps.Keys(counts)) {

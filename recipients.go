@@ -24,6 +24,14 @@ type addressBook map[string]entry
 
 func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
 
+// allPublicKeys returns the public keys of all entries, in no order and with repetitions.
+func (b addressBook) allPublicKeys() (keys []string) {
+	for name := range b {
+		keys = append(keys, b.publicKeys(name)...)
+	}
+	return keys
+}
+
 // with returns a copy of b after some changes.
 func (b addressBook) with(changes []change) addressBook {
 	after := addressBook{}
@@ -82,6 +90,9 @@ func sharingRuleKey(pattern, name string) string {
 	return sharingRulePrefix + pattern + "/" + name
 }
 
+// splitPatterns parses a comma-separated list of namespaces and patterns.
+func splitPatterns(list string) patterns { return strings.Split(list, ",") }
+
 // A sharingRule makes public keys recipients of the namespaces that match a pattern.
 type sharingRule struct {
 	pattern, name string
@@ -106,6 +117,11 @@ func (b addressBook) rules() (rules []sharingRule) {
 	return rules
 }
 
+// allRules returns the rules, followed by "always" as the rule for *.
+func (b addressBook) allRules() []sharingRule {
+	return append(b.rules(), sharingRule{"*", alwaysRecipient, b.publicKeys(alwaysRecipient)})
+}
+
 // A recipientList is the response of GET /api/v1/namespaces/{ns}/recipients.
 type recipientList struct {
 	Managed    bool        `json:"managed"`
@@ -126,7 +142,7 @@ func (b addressBook) recipientsOf(ns, list string) recipientList {
 	l := recipientList{Always: uniqueStrings(b.publicKeys(alwaysRecipient))}
 	var keys []string
 	rules := map[string][]string{}
-	for _, r := range append(b.rules(), sharingRule{pattern: "*", keys: l.Always}) {
+	for _, r := range b.allRules() {
 		if !matchWildcard(r.pattern, ns) {
 			continue
 		}

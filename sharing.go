@@ -143,27 +143,26 @@ func (v *view) checkRuleChanges(who caller, cmd *command) (isFirst bool, err err
 				`run "confman keep %[1]d" first`, r.revision, r.Actor)
 		}
 	}
-	for r := range v.entries(namesNamespace, sharingRulePrefix, "") {
-		if !v.enforcesSharing() {
-			return false, errConflict.quotef("%s was stored in %s by %s before sharing rules were enforced; delete it first",
-				truncate(r.name(), 200), namesNamespace, r.entry().UpdatedBy)
-		}
+	if v.enforcesSharing() {
+		return false, nil
 	}
-	return !v.enforcesSharing(), nil
+	for r := range v.entries(namesNamespace, sharingRulePrefix, "") {
+		return false, errConflict.quotef("%s was stored in %s by %s before sharing rules were enforced; delete it first",
+			truncate(r.name(), 200), namesNamespace, r.entry().UpdatedBy)
+	}
+	return true, nil
 }
 
 // validateRules returns an error unless a secret can be encrypted for every possible namespace.
 func (b addressBook) validateRules() error {
-	rules := b.rules()
-	for _, r := range rules {
+	for _, r := range b.rules() {
 		if r.name == "" || r.pattern == "*" || (patterns{r.pattern}).validate() != nil || len(r.keys) == 0 {
 			return errInvalidValue.quotef("a sharing rule must be %sPATTERN/NAME=PUBLIC-KEY, with a pattern such as *-production; "+
 				"the rule for * is %s", sharingRulePrefix, alwaysRecipient)
 		}
 	}
-	rules = append(rules, sharingRule{"*", alwaysRecipient, b.publicKeys(alwaysRecipient)})
 	var classic, postQuantum []sharingRule
-	for _, r := range rules {
+	for _, r := range b.allRules() {
 		if _, err := parseRecipients(strings.Join(r.keys, " ")); err != nil {
 			return errInvalidValue.quotef("the sharing rule for %s in %s must hold only public keys (age1...)", truncate(r.name, 100), r.pattern)
 		}
@@ -252,10 +251,7 @@ func (c *request) checkRecipients(v *view, cmd *command) (notes []string, err er
 // confman.names, only the keys of rules keep theirs, and the others have "".
 func (v *view) recipientNames(who caller) map[keyFingerprint]string {
 	book := v.sharingRules()
-	var inRules []string
-	for key := range book {
-		inRules = append(inRules, book.publicKeys(key)...)
-	}
+	inRules := book.allPublicKeys()
 	for r := range v.entries(namesNamespace, "", "") {
 		if isPersonalName(r.name()) {
 			book[r.name()] = *r.entry()
@@ -302,7 +298,7 @@ func (s *server) getRecipients(c *request) error {
 // listSecrets lists the secrets in the readable namespaces that match ?namespaces, with what their
 // labels reveal.
 func (s *server) listSecrets(c *request) error {
-	selected := patterns(strings.Split(cmp.Or(c.query.Get("namespaces"), "*"), ","))
+	selected := splitPatterns(cmp.Or(c.query.Get("namespaces"), "*"))
 	if selected.validate() != nil {
 		return errBadRequest.errorf("namespaces must be a comma-separated list of namespaces or patterns such as *-production")
 	}
