@@ -562,6 +562,10 @@ func TestUnlabelledSecrets(t *testing.T) {
 			t.Errorf("%s: got access %v and label %+v, want %v", id.Recipient(), got, readLabel(secret), want)
 		}
 	}
+	// Re-encryption does not invent the time at which the value was set.
+	if _, table, _ := s.run("", "secrets", "unlabelled"); !strings.Contains(table, "TOKEN  unknown") {
+		t.Errorf("confman secrets: want an unknown time in\n%s", table)
+	}
 
 	// reseal asks on a terminal, even about a public key that the user added.
 	s.wantInTerminal(1, "gains access to TOKEN", replyTo("[y/N]", "n\n"), "reseal", "unlabelled")
