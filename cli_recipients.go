@@ -352,7 +352,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	for _, d := range secrets {
 		l := readLabel(d.To.Value)
 		if l.exists() {
-			if missing := slices.DeleteFunc(recipients.publicKeys(), l.has); recipients.Managed && len(missing) > 0 {
+			if missing := l.missing(recipients.publicKeys()); recipients.Managed && len(missing) > 0 {
 				excluded.add(r.describeAll(missing), d.Key)
 			}
 			if outside := l.outside(current); len(outside) > 0 {
@@ -499,25 +499,25 @@ func (c *cli) secretCandidates(ctx context.Context, pattern string) (names []str
 
 // effectiveList returns the recipients. For a namespace without rules or a list, such as after PUT
 // ?seal, it returns the user and those of "always" that its secrets are encrypted to.
-func (n secretNamespace) effectiveList(r roster) []string {
+func (n secretNamespace) effectiveList(own []string) []string {
 	switch {
 	case n.sharing.Managed:
 		return n.sharing.publicKeys()
 	case len(n.list) > 0:
 		return n.list
 	case len(n.secrets) == 0:
-		return uniqueStrings(r.own, n.sharing.Always)
+		return uniqueStrings(own, n.sharing.Always)
 	}
-	return uniqueStrings(r.own, n.knownRecipients(r))
+	return uniqueStrings(own, n.knownRecipients(own))
 }
 
 // knownRecipients returns the list. Without one, it returns the public keys of the user and of
 // "always" that a secret may be encrypted to.
-func (n secretNamespace) knownRecipients(r roster) []string {
+func (n secretNamespace) knownRecipients(own []string) []string {
 	if len(n.list) > 0 {
 		return n.list
 	}
-	return slices.DeleteFunc(uniqueStrings(r.own, n.sharing.Always), func(key string) bool {
+	return slices.DeleteFunc(uniqueStrings(own, n.sharing.Always), func(key string) bool {
 		return !slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.mayInclude([]string{key}) })
 	})
 }
@@ -616,7 +616,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 // redacted, it returns only the user's public keys, and errRedactedList.
 func (c *cli) recordedRecipients(ctx context.Context, r roster, s storedSecret, list []string, history listHistory) ([]string, error) {
 	if s.label.exists() {
-		return slices.DeleteFunc(slices.Clone(list), func(key string) bool { return !s.label.has(key) }), nil
+		return withoutStrings(list, s.label.missing(list)), nil
 	}
 	presumed, err := c.presumedRecipients(ctx, s.entry)
 	switch isGone := errors.Is(err, errGone); {

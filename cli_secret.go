@@ -197,7 +197,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	}
 	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
 	if err == nil && !recipients.isStored() && isInteractive() {
-		recipients, err = c.initialRecipients(ctx, ns)
+		recipients, err = recipients.startingWithUser()
 	}
 	if err != nil {
 		return nil, err
@@ -396,14 +396,16 @@ func (c *cli) isRulesNamespace(ctx context.Context, file encryptedFile, ns strin
 type recipientSet struct {
 	ns         string
 	keys       []age.Recipient
-	isManaged  bool   // they come from sharing rules
-	lastChange string // ", last changed by ...", if known
-	initial    string // the AGE_RECIPIENTS to store, if the namespace has none yet
+	always     []string // the public keys of "always", recipients or not
+	isManaged  bool     // they come from sharing rules
+	lastChange string   // ", last changed by ...", if known
+	initial    string   // the AGE_RECIPIENTS to store, if the namespace has none yet
 }
 
-// newRecipientSet returns a set of public keys that has yet to be stored in the namespace.
-func newRecipientSet(ns string, publicKeys ...[]string) (r recipientSet, err error) {
-	r = recipientSet{ns: ns, initial: strings.Join(uniqueStrings(publicKeys...), " ")}
+// startingWith returns the first recipients of a namespace that has none stored: these public keys
+// and those of "always".
+func (r recipientSet) startingWith(publicKeys []string) (_ recipientSet, err error) {
+	r.initial, r.lastChange = strings.Join(uniqueStrings(publicKeys, r.always), " "), ""
 	r.keys, err = parseRecipients(r.initial)
 	return r, err
 }
@@ -415,14 +417,15 @@ func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r
 	if err != nil {
 		return r, err
 	}
-	if r.ns, r.isManaged = ref.ns, current.Managed; r.isManaged {
+	r = recipientSet{ns: ref.ns, always: current.Always, isManaged: current.Managed}
+	if r.isManaged {
 		list, r.lastChange = strings.Join(current.publicKeys(), " "), ", as sharing rules require"
 	}
 	if list == "" {
 		e, err := c.getEntry(ctx, ref, recipientsKey)
 		if isNotFound(err) {
 			own, _ := ownPublicKeys()
-			return newRecipientSet(ref.ns, own, current.Always)
+			return r.startingWith(own)
 		}
 		if err != nil {
 			return r, err
@@ -439,21 +442,16 @@ func formatLastUpdate(e entry) string {
 	return e.UpdatedBy + " " + formatAge(time.Since(at))
 }
 
-// initialRecipients returns the recipients for a namespace's first secret: the user and the name
+// startingWithUser returns the recipients for a namespace's first secret: the user and the name
 // "always". It generates a private key for a user who has none, except in a container.
-func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, error) {
-	current, err := c.loadRecipientList(ctx, ns)
-	if err != nil {
-		return recipientSet{}, err
-	}
-	always := current.Always
+func (r recipientSet) startingWithUser() (recipientSet, error) {
 	own, err := ownPublicKeys()
 	if err != nil && inContainer() {
-		if len(always) > 0 {
-			return newRecipientSet(ns, always)
+		if len(r.always) > 0 {
+			return r.startingWith(nil)
 		}
 		return recipientSet{}, fmt.Errorf("nothing was changed: %s has no recipients, and a new private key would be lost with "+
-			"this container; run the command on your own machine, or mount a private key and set CONFMAN_AGE_KEY_FILE", ns)
+			"this container; run the command on your own machine, or mount a private key and set CONFMAN_AGE_KEY_FILE", r.ns)
 	}
 	if err != nil {
 		file, err := ensureIdentity()
@@ -465,8 +463,8 @@ func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, e
 		}
 		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", file)
 	}
-	warnf(`to give another machine access, run "confman -keygen age" there and "confman share %s NAME age1..." here`, ns)
-	return newRecipientSet(ns, own, always)
+	warnf(`to give another machine access, run "confman -keygen age" there and "confman share %s NAME age1..." here`, r.ns)
+	return r.startingWith(own)
 }
 
 // isStored reports whether the recipients come from sharing rules, or from AGE_RECIPIENTS in the
@@ -567,7 +565,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
 	}
 	var errs []error
 	for _, n := range namespaces {
-		list := n.effectiveList(r)
+		list := n.effectiveList(r.own)
 		if len(n.list) == 0 {
 			list = uniqueStrings(list, n.sharing.Always)
 		}
@@ -586,7 +584,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
 
 // reseal re-encrypts the secrets of one namespace to list.
 func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, list []string) error {
-	recipients, err := newRecipientSet(n.name, list)
+	recipients, err := parseRecipients(strings.Join(list, " "))
 	if err != nil {
 		return err
 	}
@@ -610,7 +608,7 @@ func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, lis
 	if err := c.applyReencryption(ctx, p); err != nil {
 		return err
 	}
-	warnf(`%s: %s; "confman secrets" lists those to rotate`, n.name, recipients)
+	warnf(`%s: %s; "confman secrets" lists those to rotate`, n.name, recipientSet{keys: recipients})
 	return p.leftError()
 }
 

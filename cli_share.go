@@ -201,7 +201,7 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 		if !isNamed && (n.sharing.Managed || n.isSharedWith(keys)) {
 			continue
 		}
-		list := uniqueStrings(n.effectiveList(r), keys)
+		list := uniqueStrings(n.effectiveList(r.own), keys)
 		if err := checkRecipientList(strings.Join(list, " ")); err != nil {
 			return nil, fmt.Errorf("nothing was changed in %s: %w", n.name, err)
 		}
@@ -227,7 +227,7 @@ func (n secretNamespace) isSharedWith(keys []string) bool {
 		if !s.label.exists() {
 			return s.label.stanzas != len(n.list)
 		}
-		return slices.ContainsFunc(keys, func(key string) bool { return !s.label.has(key) })
+		return len(s.label.missing(keys)) > 0
 	})
 }
 
@@ -453,7 +453,7 @@ func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string
 	if suffix, ok := strings.CutPrefix(name, "..."); ok && len(suffix) >= abbreviatedKeyLen {
 		known := uniqueStrings(r.names.publicKeys(), r.book.allPublicKeys())
 		for _, n := range namespaces {
-			known = uniqueStrings(known, n.effectiveList(r), n.history.publicKeys())
+			known = uniqueStrings(known, n.effectiveList(r.own), n.history.publicKeys())
 		}
 		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })
 	}
@@ -544,7 +544,7 @@ func (m *removal) reportSuspects(where string, list []string) {
 
 // planNamespace adds the change to one namespace, if it needs any.
 func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n secretNamespace) error {
-	list := n.effectiveList(r)
+	list := n.effectiveList(r.own)
 	m.reportSuspects(n.name, list)
 	if n.sharing.Managed {
 		return c.planManagedRemoval(ctx, r, m, n)
@@ -773,7 +773,7 @@ func (c *cli) warnStillRecipient(ctx context.Context, name string) {
 	namespaces, _ := c.findSecrets(ctx, "*")
 	readable := grouping{}
 	for _, n := range namespaces {
-		list := n.effectiveList(roster{book: book})
+		list := n.effectiveList(nil)
 		for _, s := range n.secrets {
 			if slices.ContainsFunc(keys, s.label.has) || !s.label.exists() && containsAny(list, keys) {
 				readable.add(n.name, s.Key)

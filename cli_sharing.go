@@ -189,7 +189,7 @@ func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretN
 		if n.sharing.Managed || !next.Managed {
 			continue
 		}
-		for _, key := range withoutStrings(n.knownRecipients(r), next.publicKeys()) {
+		for _, key := range withoutStrings(n.knownRecipients(r.own), next.publicKeys()) {
 			who := fmt.Sprintf("%s: %s, %s", n.name, r.describe(key), r.originOf(key, n.name, n.history))
 			if c.yes || !isTerminal(os.Stdin) {
 				undecided = append(undecided, who)
@@ -270,7 +270,7 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		if n.sharing.Managed || next.Managed {
 			p, err = c.planManaged(ctx, r, n, next)
 		} else {
-			list := withoutStrings(uniqueStrings(n.knownRecipients(r), rc.add), rc.remove)
+			list := withoutStrings(uniqueStrings(n.knownRecipients(r.own), rc.add), rc.remove)
 			if err := checkRecipientList(strings.Join(list, " ")); err != nil {
 				return fmt.Errorf("nothing was changed: %s: %w", n.name, err)
 			}

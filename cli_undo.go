@@ -122,8 +122,9 @@ func (c *undoCmd) undoReencrypted(ctx context.Context, n secretNamespace, s stor
 	keys := n.sharing.publicKeys()
 	if !n.sharing.Managed {
 		own, _ := ownPublicKeys()
-		keys = slices.DeleteFunc(slices.Clone(n.effectiveList(roster{own: own})), func(key string) bool { return !s.label.has(key) })
-		gained := slices.DeleteFunc(slices.Clone(keys), readLabel(old.Value).has)
+		list := n.effectiveList(own)
+		keys = withoutStrings(list, s.label.missing(list))
+		gained := readLabel(old.Value).missing(keys)
 		if err := c.warnNewRecipients(ctx, gained, n.name, map[string]entry{s.Key: old}); err != nil {
 			return nil, err
 		}
@@ -602,14 +603,10 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 	if err != nil {
 		return target, err
 	}
-	current, err := c.loadRecipientList(ctx, w.ns)
-	if err != nil {
-		return target, err
-	}
-	if source.isManaged || inherited == nil && (source.isStored() || len(current.Always) > 0) {
+	if source.isManaged || inherited == nil && (source.isStored() || len(target.always) > 0) {
 		inherited = source.publicKeys()
 	}
-	target, err = newRecipientSet(w.ns, inherited, current.Always)
+	target, err = target.startingWith(inherited)
 	if !source.isStored() {
 		target.initial = ""
 	}

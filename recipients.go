@@ -210,7 +210,7 @@ func (l recipientList) findings(ns string, secret label, names map[keyFingerprin
 		add(codeForeign, "labelled for %s", secret.ns)
 	}
 
-	missing := slices.DeleteFunc(slices.Clone(wanted), secret.has)
+	missing := secret.missing(wanted)
 	switch {
 	case secret.exists() && len(missing) > 0:
 		add(codeCannotDecrypt, "%s cannot decrypt it", describe(missing))

@@ -110,7 +110,7 @@ func (n *node) storeSecrets(tb testing.TB, ns string, count, others int, owner *
 	for range others {
 		keys = append(keys, newIdentity(tb).Recipient().String())
 	}
-	to, err := newRecipientSet(ns, keys, []string{owner.Recipient().String()})
+	to, err := recipientSet{}.startingWith(append(keys, owner.Recipient().String()))
 	if err != nil {
 		tb.Fatal(err)
 	}

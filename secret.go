@@ -410,8 +410,7 @@ type label struct {
 
 // isExactly reports whether the secret belongs to ns, and has these recipients and no others.
 func (l label) isExactly(ns string, publicKeys []string) bool {
-	lacks := func(key string) bool { return !l.has(key) }
-	return l.ns == ns && l.stanzas == len(l.recipients) && len(l.outside(publicKeys)) == 0 && !slices.ContainsFunc(publicKeys, lacks)
+	return l.ns == ns && l.stanzas == len(l.recipients) && len(l.outside(publicKeys)) == 0 && len(l.missing(publicKeys)) == 0
 }
 
 // reencrypted returns the label for the same value in ns. kept holds those of its present recipients
@@ -436,6 +435,11 @@ func (l label) isForeign(ns string) bool { return l.exists() && l.ns != ns }
 
 func (l label) has(publicKey string) bool {
 	return slices.Contains(l.recipients, fingerprintOf(publicKey))
+}
+
+// missing returns those of the public keys that are not recipients.
+func (l label) missing(publicKeys []string) []string {
+	return slices.DeleteFunc(slices.Clone(publicKeys), l.has)
 }
 
 // mayInclude reports whether any of the public keys might be a recipient. Only a label that
