@@ -674,16 +674,12 @@ func (a *authenticator) updateKey(c *request, name string, update func(old *apiK
 	if !keyNamePattern.MatchString(name) {
 		return nil, nil, errBadRequest.quotef("invalid API key name %q; "+keyNameRule, truncate(name, 140))
 	}
-	done, err := a.beginUpdate(c)
+	old, done, err := a.beginUpdate(c, name)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer done()
 
-	old, err := a.findKey(name)
-	if err != nil {
-		return nil, nil, err
-	}
 	key, err := update(old)
 	if err != nil {
 		return nil, nil, err
@@ -720,21 +716,25 @@ func checkAPIKeyCondition(r *http.Request, key *apiKey) error {
 	return nil
 }
 
-// beginUpdate locks out other writes to API keys and brings the key ring up to date. The caller
-// must call done before responding, so that the write is already in effect on this node.
-func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
+// beginUpdate locks out other writes to API keys, brings the key ring up to date, and returns the
+// result of findKey. The caller must call done before responding, so that the write is already in
+// effect on this node.
+func (a *authenticator) beginUpdate(c *request, name string) (old *apiKey, done func(), err error) {
 	a.updateMu.Lock()
 	if time.Now().After(c.deadline()) {
 		err = errRequestExpired
 	} else {
 		err = c.s.awaitReadIndex(c, withBarrier) // entries still in the leader's log could affect the write
 	}
+	if err == nil {
+		a.loadKeys()
+		old, err = a.findKey(name)
+	}
 	if err != nil {
 		a.updateMu.Unlock()
-		return nil, err
+		return nil, nil, err
 	}
-	a.loadKeys()
-	return func() {
+	return old, func() {
 		defer a.updateMu.Unlock()
 		a.loadKeys()
 	}, nil

@@ -185,7 +185,7 @@ func awaitRevision(ctx context.Context, st *store, rev uint64) error {
 // resolve returns the revision that ref refers to. For a reference to the past, it also reports
 // that revision in Confman-At.
 func (s *server) resolve(c *request, ref reference) (uint64, error) {
-	if ref.when == "" {
+	if !ref.isPast() {
 		return latestRevision, nil
 	}
 	rev, err := s.resolveWhen(c, ref.when)
@@ -223,8 +223,7 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	// Timestamps come from the leader, whose clock may be ahead of this node's.
 	lastWrite := time.Unix(0, s.store.applied().Time)
 	if t.After(now) && t.After(lastWrite) {
-		return 0, errBadRequest.errorf("%s is in the future; omit the time to read the current state",
-			t.UTC().Format(time.RFC3339))
+		return 0, errBadRequest.errorf("%s is in the future; omit the time to read the current state", formatUTCSeconds(t))
 	}
 
 	// A write with a timestamp up to t can be in flight for at most RequestTimeout.
@@ -266,7 +265,7 @@ func (c *request) refParam(param string) (reference, error) {
 // its ETag is rev.
 func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
 	n := v.namespace(c.ns)
-	if c.ref.when != "" {
+	if c.ref.isPast() {
 		if n == nil {
 			return nil, v.checkNamespaceExisted(c.ns)
 		}
@@ -439,7 +438,7 @@ func (p *page) send(c *request) error {
 			// The link is relative because a proxy may have rewritten the path.
 			c.w.Header().Set("Link", "<?"+q.Encode()+`>; rel="next"`)
 		}
-		return c.sendText(string(p.buf))
+		return c.sendTextBytes(p.buf)
 	}
 
 	cursor := "null"

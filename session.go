@@ -9,7 +9,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"maps"
-	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -152,16 +151,12 @@ func (a *authenticator) awaitNewLogin(ctx context.Context, key string) error {
 
 // storeLogin adds a session to the user's API key, creating the key if necessary.
 func (a *authenticator) storeLogin(c *request, login loginResult, digest string) error {
-	done, err := a.beginUpdate(c)
+	old, done, err := a.beginUpdate(c, login.Name)
 	if err != nil {
 		return err
 	}
 	defer done()
 
-	old, err := a.findKey(login.Name)
-	if err != nil {
-		return err
-	}
 	changes, err := inView(a.store, func(v *view) userChanges { return v.userChangesSince(login.Name, login.Revision) })
 	if err != nil {
 		return err
@@ -208,16 +203,12 @@ func (ring *keyRing) hasGrantedSession(login loginResult) bool {
 // refuseLogin stores that the user's latest login matched nothing, which leaves their sessions
 // without grants. It always returns an error.
 func (a *authenticator) refuseLogin(c *request, login loginResult) error {
-	done, err := a.beginUpdate(c)
+	user, done, err := a.beginUpdate(c, login.Name)
 	if err != nil {
 		return err
 	}
 	defer done()
 
-	user, err := a.findKey(login.Name)
-	if err != nil {
-		return err
-	}
 	if login.isFor(user) {
 		user.User.Matched = nil
 		c.opts.comment = "refused at sign-in with " + login.Issuer
@@ -236,7 +227,7 @@ type userChanges struct {
 }
 
 func (v *view) userChangesSince(name string, rev uint64) (changes userChanges) {
-	for e := range v.eventsAfter(eventID{Rev: rev, Index: math.MaxUint16}) {
+	for e := range v.eventsAfter(revisionEnd(rev)) {
 		action := e.field("action")
 		if action != "key.set" && action != "key.delete" || e.field("key") != name {
 			continue
@@ -278,9 +269,7 @@ func (l loginResult) userKey(old *apiKey, digest string, matched []requiredClaim
 func (k *apiKey) setSessions(sessions []expiringKey, now time.Time) {
 	last := now
 	for _, s := range sessions {
-		if s.Until.After(last) {
-			last = s.Until
-		}
+		last = laterTime(last, s.Until)
 	}
 	k.Old, k.NotAfter = sessions, new(formatUTCSeconds(last))
 }
@@ -294,16 +283,12 @@ func (a *authenticator) signOut(c *request) error {
 	if c.caller.user == nil {
 		return errConflict.errorf(`this credential is not an SSO session; to revoke an API key, run "confman key rm NAME"`)
 	}
-	done, err := a.beginUpdate(c)
+	user, done, err := a.beginUpdate(c, c.caller.user.Name)
 	if err != nil {
 		return err
 	}
 	defer done()
 
-	user, err := a.findKey(c.caller.user.Name)
-	if err != nil {
-		return err
-	}
 	isOwn := func(o expiringKey) bool { return o.Digest == c.caller.user.Digest }
 	if user == nil || !slices.ContainsFunc(user.Old, isOwn) {
 		return errLoginExpired
