@@ -618,20 +618,33 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	p.closeDialog()
 }
 
-// keepReporting sends the report of an application until the test ends.
-func keepReporting(t *testing.T, n *node, key, ns string, report programReport) {
+// keepReporting sends the report of an instance until the test ends. The function that it returns
+// replaces the report, and sends the new one.
+func keepReporting(t *testing.T, n *node, key, ns string, report programReport) func(programReport) {
+	var mu sync.Mutex // protects report, and keeps an old one from arriving after a new one
+	send := func() {
+		r, _ := http.NewRequestWithContext(t.Context(), "GET", n.url+"/api/v1/config/"+ns+"?wait=1ms", nil)
+		r.Header = http.Header{"X-Api-Key": {key}, "Confman-Running": {report.header()}}
+		if response, err := http.DefaultClient.Do(r); err == nil {
+			io.Copy(io.Discard, response.Body)
+			response.Body.Close()
+		}
+	}
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {
-		for ctx := t.Context(); ctx.Err() == nil; time.Sleep(time.Second) {
-			r, _ := http.NewRequestWithContext(ctx, "GET", n.url+"/api/v1/config/"+ns+"?wait=1ms", nil)
-			r.Header = http.Header{"X-Api-Key": {key}, "Confman-Running": {report.header()}}
-			if response, err := http.DefaultClient.Do(r); err == nil {
-				io.Copy(io.Discard, response.Body)
-				response.Body.Close()
-			}
+		for ; t.Context().Err() == nil; time.Sleep(time.Second) {
+			mu.Lock()
+			send()
+			mu.Unlock()
 		}
 	})
+	return func(next programReport) {
+		mu.Lock()
+		defer mu.Unlock()
+		report = next
+		send()
+	}
 }
 
 // TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
@@ -669,7 +682,7 @@ func TestConsoleAccessibility(t *testing.T) {
 	audit("sign-in")
 	p.typeText(adminKey, false)
 	p.press("Enter")
-	p.waitText("Rules and recipients")
+	p.waitText("Validation and sharing rules")
 	audit("home")
 	for _, view := range []string{
 		"#/-/service/shop", "#/-/history/" + ns, fmt.Sprintf("#/%s@%d/text", ns, first), "#/-/compare/shop-dev/" + ns,
@@ -692,6 +705,11 @@ func TestConsoleAccessibility(t *testing.T) {
 	p.closeDialog()
 	p.click("Discard")
 	visitTaskViews(t, p, n, audit)
+
+	// On a phone, the panel covers the page.
+	p.call(p.session, "Emulation.setDeviceMetricsOverride", map[string]any{"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": false})
+	p.visit("#/pay-production/DB_PASSWORD")
+	audit("a secret on a phone")
 }
 
 // TestConsoleKeyboard checks that the web UI can be used without a mouse.
@@ -1069,8 +1087,8 @@ func TestConsoleHome(t *testing.T) {
 	}
 	n.patch(t, "checks", `{"RULES_FOR":"shop-*"}`)
 	p.waitText("app_pre_prod 1 setting billing-api 1 setting billing-worker 1 setting products 1 setting shop dev 1 staging 1 production 1 web qa 1 prod 1", "[aria-label=Services]")
-	p.waitText("6 services in 11 namespaces")
-	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Rules and recipients"]`)
+	p.waitText("6 services in 9 namespaces")
+	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Validation and sharing rules"]`)
 	p.waitFor(`[...document.querySelectorAll('.chip.production')].map(e => e.hash).join() === '#/shop-production,#/web.prod'`)
 
 	n.put(t, "web-prod", "a", "1")

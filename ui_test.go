@@ -267,7 +267,7 @@ func TestConsoleEditors(t *testing.T) {
 	p.fill("Value", "xyz")
 
 	open("db/pool", "input[type=number][min='1'][max='100']")
-	p.waitText("Rule: 1..100 from console.rules")
+	p.waitText("Validation rule: 1..100 from console.rules")
 	p.fill("Value", "200")
 	p.waitText("Enter a number from 1 to 100")
 	p.fill("Value", "30")
@@ -555,7 +555,7 @@ func TestConsoleRollout(t *testing.T) {
 	}
 	review("2")
 	p.confirm()
-	p.waitText("1 of 1 applications updated", "#toast")
+	p.waitText("1 of 1 instance updated. Applies on next start: bash@", "#toast")
 	v.waitForNote("2")
 
 	// Polling continues after a failed request, and after an empty list from a restarted node.
@@ -583,7 +583,7 @@ func TestConsoleRollout(t *testing.T) {
 	// An application that exits is not running with any settings.
 	review("quit")
 	p.confirm()
-	p.waitText("has not been undone. An application that exits with status 0 is not restarted.", "#notices")
+	p.waitText("was not undone automatically. An application that exits with status 0 is not restarted.", "#notices")
 }
 
 // TestConsoleClicks counts the clicks for two tasks, starting from the home page: undoing a change
@@ -901,7 +901,7 @@ func TestConsoleAPIKeys(t *testing.T) {
 		t.Errorf("the API key expires in %.1f days, want 90", days)
 	}
 	if !strings.HasSuffix(link, "/#key="+key) || !strings.Contains(share, "confman share shop-dev web age1") ||
-		!strings.HasSuffix(run, "CONFMAN_KEY="+key+"\nconfman run shop-dev -- ./server") {
+		!strings.HasSuffix(run, "CONFMAN_KEY="+key+"\nconfman run -rolling shop-dev -- ./server") {
 		t.Errorf("got the next steps %q", blocks[1:])
 	}
 	p.click("Done")
@@ -1197,6 +1197,8 @@ func TestConsolePromotion(t *testing.T) {
 	p.fill("Value of retries", "many")
 	p.waitText("Not a valid number")
 	p.fill("Value of retries", "5")
+	p.waitFor(`!!document.querySelector('[aria-label="Generate TOKEN"]')`)
+	p.waitFor(`!document.querySelector('[aria-label="Generate PIN"]')`) // letters are not a number
 	p.fill("Value of TOKEN", "hunter2")
 	p.click("Keep as draft")
 	p.waitText("4 unsaved changes in " + to)
@@ -1229,7 +1231,7 @@ func TestConsolePromotion(t *testing.T) {
 	p.waitFor(`!` + control("Value"))
 	p.click("Secrets for hosts")
 	p.waitText("hosts "+hosts+" pay-*", "#recipients")
-	p.waitText("none", "#secrets .badge")
+	p.waitText("no", "#secrets .badge")
 	p.waitText("ops@test", "#readers")
 
 	ana := other.newAgeKey("ana.key")
@@ -1242,9 +1244,16 @@ func TestConsolePromotion(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.put(t, to, "TOKEN", reencrypted)
-	p.waitText("none", "#secrets .badge")
+	p.waitText("no", "#secrets .badge")
 	p.click("History")
 	p.waitText("TOKEN re-encrypted (unverified)", ".change")
+
+	// The sharing rule for * is named even though it leaves a namespace unmanaged.
+	spare := other.newAgeKey("spare.key")
+	n.put(t, namesNamespace, "always", spare)
+	p.visit("#/-/sharing/unmanaged")
+	p.waitText("Any writer can change the list", "#recipients")
+	p.waitText(spare+" *", "#recipients")
 
 	b.openSignedIn(n, readerKey, "#/-/sharing/"+to).waitText("Only an admin of this namespace", "#readers")
 }
@@ -1261,20 +1270,72 @@ func TestConsoleApplications(t *testing.T) {
 	p.click("Applications")
 	p.waitText("No applications are reporting")
 	newShell(t, adminKey, c.nodes[1]).startService(ns, "--", "sh", "-c", noteScript)
-	p.waitText("1 application: 1 running", "#total")
+	p.waitText("1 instance: 1 running", "#total")
 
 	n.put(t, ns, "LEVEL", "bad")
 	p.waitText(fmt.Sprintf("@%d Changes since exit status 3", good), "tbody")
-	p.waitText("1 application: 1 failed", "#total")
+	p.waitText("1 instance: 1 failed", "#total")
 	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
 		p.visit(view)
-		p.waitText("1 application failed in "+ns, "#failures")
+		p.waitText("1 instance failed in "+ns, "#failures")
 	}
 	p.visit("#/")
 	p.fill("Filter services", service)
 	p.waitText(service+" dev 1 prod 1 1 failed", "tbody")
 	n.put(t, ns, "LEVEL", "2")
 	p.waitGone("1 failed")
+}
+
+// TestConsoleSyncedObjects sends the reports of "confman sync". Unlike a job, an object that
+// restarts nothing is awaited after a save.
+func TestConsoleSyncedObjects(t *testing.T) {
+	t.Parallel()
+	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-sync"
+	ns, prod := service+"-dev", service+"-prod"
+	n.put(t, ns, "LEVEL", "1")
+	n.put(t, prod, "LEVEL", "0")
+	latest := func() uint64 { return n.get(t, ns, "LEVEL").Revision }
+	db := programReport{ID: "db", Name: "secret/db@shop", State: stateNextStart, Revision: latest()}
+	report := keepReporting(t, n, readerKey, ns, db)
+	p := b.openSignedIn(n, adminKey, "#/-/applications/"+ns)
+	p.waitText("secret/db@shop", "tbody")
+	p.waitText("1 instance: 1 at next start", "#total")
+
+	save := func(level, duration string) {
+		t.Helper()
+		p.visit("#/" + ns + "/LEVEL")
+		p.fill("Value", level)
+		p.review()
+		p.waitText("Applies on next start: secret/db@shop", "#impact")
+		p.click(duration)
+		p.click("Save")
+		p.waitSaved()
+		p.waitText(fmt.Sprintf("@%d. 0 of 1 instance updated", latest()), "#toast")
+	}
+	save("2", "Permanent")
+	db.Revision = latest()
+	report(db)
+	p.waitText(fmt.Sprintf("@%d. Applies on next start: secret/db@shop", db.Revision), "#toast")
+
+	save("3", "15 min")
+	db.State, db.Seen, db.Reason = stateFailed, latest(), "not owned by sync"
+	report(db)
+	p.waitText(fmt.Sprintf("secret/db@shop failed: not owned by sync. Revision @%d was undone in", db.Seen), "#notices")
+	p.waitValue("2")
+	p.visit("#/-/applications/" + ns)
+	p.waitText(fmt.Sprintf("@%d Changes since not owned by sync", db.Revision), "tbody")
+
+	p.visit("#/-/service/" + service)
+	p.waitText("1 instance failed in "+ns+". secret/db@shop: not owned by sync", "#failures")
+	p.click("Select LEVEL")
+	p.click("Promote…")
+	p.waitText("1 instance failed in "+ns, "#dialog")
+	p.closeDialog()
+
+	// An instance that waits for its splay shows until when.
+	keepReporting(t, n, readerKey, prod, programReport{ID: "api", Name: "api@srv1", State: stateWaiting, Until: new(time.Now().Add(time.Hour))})
+	p.visit("#/-/applications/" + prod)
+	p.waitText("waiting until", "tbody")
 }
 
 // TestConsoleImportExport round-trips a namespace through export and import, and imports .env
@@ -1759,7 +1820,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	// A file that names an existing secret stays out of browser storage. All its rows can be reviewed.
 	p.visit("#/-/import/" + ns)
 	p.fill("Settings to import", `{"late":"hunter4"}`)
-	p.waitText("kept the existing secrets")
+	p.waitText("kept the existing secrets late; to replace one, enter its value and select it")
 	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
 	p.evalString(`window.real = fetch, window.fetch = async (url, init) => { // an older leader sends no codes
 		const response = await real(url, init)

@@ -8,7 +8,7 @@ import {button, badge, callout, codeBlock, emptyState, field, pageHeader, record
   cancelButton, submitButton} from './components.js'
 import {state, isUnrestrictedAdmin} from './state.js'
 import {isSystem, matchesPattern} from './services.js'
-import {ago, longDate, mono, shellWord} from './format.js'
+import {ago, longDate, mono, runCommand, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -225,7 +225,7 @@ function showNewKey(issued) {
   const run = [
     'export CONFMAN_URL=' + shellWord(url.slice(0, -1)),
     'export CONFMAN_KEY=' + issued.key,
-    `confman run ${ns} -- ./server`,
+    runCommand(ns),
   ]
   const step = (text, code, label) => [h('p', text), codeBlock(code, label)]
   const sharing = h('div.stack')
@@ -240,7 +240,8 @@ function showNewKey(issued) {
       h('section.stack', h('h3', 'For a person'),
         step('Send them this sign-in link.', `${url}#key=${issued.key}`, 'sign-in link')),
       h('section.stack', h('h3', 'For an application'),
-        step('If it needs secrets, print the public key of its host there.', 'confman -keygen age', 'keygen command'),
+        step('If it needs secrets, run this on its host to print a public key.', 'confman -keygen age',
+          'keygen command'),
         sharing,
         step('Then start it on that host.', run.join('\n'), 'run commands'),
         location.protocol === 'https:' &&

@@ -117,7 +117,7 @@ export const recordCell = (label, ...content) => h('td', {'data-label': label}, 
 
 /**
  * Creates the buttons that reveal a secret field inside box, and that call setValue with a random
- * value.
+ * value. Without setValue, there is only the first.
  */
 export function secretTools(box, setValue, name = 'the value') {
   const show = isRevealed => {
@@ -128,7 +128,7 @@ export function secretTools(box, setValue, name = 'the value') {
   const reveal = button('', () => show(!box.matches('.revealed')), {kind: 'small'})
   show(false)
   return h('div.row', reveal,
-    button('Generate', () => setValue(randomSecret()), {kind: 'small', 'aria-label': 'Generate ' + name}))
+    setValue && button('Generate', () => setValue(randomSecret()), {kind: 'small', 'aria-label': 'Generate ' + name}))
 }
 
 /**

@@ -68,7 +68,7 @@ export const isPlainEnter = event =>
   event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey && !event.isComposing
 
 export const describeRules = rules => rules.map(({text, source}) =>
-  h('p.hint.rule', 'Rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
+  h('p.hint.rule', 'Validation rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
 
 /**
  * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here,

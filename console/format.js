@@ -87,3 +87,6 @@ export const shellQuote = text => `'${text.replaceAll("'", `'\\''`)}'`
 
 /** Quotes a text only if a shell needs that. */
 export const shellWord = text => /^[\w./:@-]+$/.test(text) ? text : shellQuote(text)
+
+/** Returns an example of the command that starts a service with the settings of a namespace. */
+export const runCommand = ns => `confman run -rolling ${ns} -- ./server`

@@ -5,10 +5,12 @@ import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
 import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
-import {count, mono, number} from './format.js'
+import {count, mono, number, runCommand} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
 const {newSetting} = lazy('./actions.js')
+
+const systemTitle = 'Validation and sharing rules'
 
 /** @type {import('./router.js').View} */
 export async function homeView(route, signal) {
@@ -31,9 +33,9 @@ export async function homeView(route, signal) {
     const services = all.filter(({members}) => members.some(isMatch))
     const others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
     table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
-    patch(total, `${count(all.length, 'service')} in ${count(namespaces.length, 'namespace')}`)
-    patch(system, others.length > 0 && [h('h2', 'Rules and recipients'),
-      h('div.card', h('table.services', {'aria-label': 'Rules and recipients'}, h('tbody', others.map(systemRow))))])
+    patch(total, `${count(all.length, 'service')} in ${count(all.flatMap(({members}) => members).length, 'namespace')}`)
+    patch(system, others.length > 0 && [h('h2', systemTitle),
+      h('div.card', h('table.services', {'aria-label': systemTitle}, h('tbody', others.map(systemRow))))])
     if (!namespaces.length) patch(body, welcome())
     else if (list.parentNode !== body) fill(body, list)
   }
@@ -67,7 +69,7 @@ function serviceRow({name, members}) {
 
 const systemRow = ns =>
   row(ns.path, href(ns.path), ns.rulesFor ? 'Validation rules for ' + ns.rulesFor.join(', ')
-    : 'Names of the public keys that can decrypt secrets', [ns])
+    : 'Sharing rules, and the names of recipients', [ns])
 
 function welcome() {
   if (!isAdmin()) {
@@ -85,5 +87,5 @@ function welcome() {
       step('Or add one from a shell', codeBlock(`confman set ${ns} GREETING=hello`)),
       step('Or with the HTTP API',
         codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
-      step('Then start your application with its settings', codeBlock(`confman run ${ns} -- ./server`, 'run command'))))
+      step('Then start your application with its settings', codeBlock(runCommand(ns), 'run command'))))
 }

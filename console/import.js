@@ -3,7 +3,7 @@
 import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
-import {secretSummary, secretVariables, lacksRecipients, noRecipientsHelp} from './secrets.js'
+import {secretSummary, secretVariables, lacksRecipients, noRecipientsHelp, notesOf} from './secrets.js'
 import {quiet, configPath, send, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
@@ -196,7 +196,7 @@ export async function importView({ns}, signal) {
       if (!isCurrent()) return
       const {result} = await dryRun() ?? {}
       if (!isCurrent()) return
-      const {items, notes = []} = result
+      const {items} = result, notes = notesOf(result)
       // An older leader does not report the secrets that it keeps, so any known secret counts.
       const hasSecrets = knownSecrets.get(target.value.trim()).size > 0
       saveDraft(hasSecrets || secrets.keys.length > 0 || keepsSecrets(result) ||

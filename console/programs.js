@@ -1,12 +1,13 @@
 import {quiet, configPath, send} from './api.js'
 import {revisionLink, toast} from './components.js'
-import {tally} from './rollout.js'
+import {tally, isAwaited} from './rollout.js'
 import {state, emit} from './state.js'
+import {count} from './format.js'
 import {sleep} from './dom.js'
 
 /**
- * Returns the applications that use a namespace (items) and the nodes whose applications could not
- * be listed (unreadNodes). It throws if the request fails, as it does on an older node.
+ * Returns the instances that use a namespace (items) and the nodes whose instances could not be
+ * listed (unreadNodes). It throws if the request fails, as it does on an older node.
  */
 export async function loadPrograms(ns) {
   if (!state.namespaces.has(ns)) return {items: []}
@@ -15,7 +16,7 @@ export async function loadPrograms(ns) {
 
 const restarts = ({state}) => state !== 'next-start' // jobs and shells do not
 
-/** Lists applications by name. Replicas on one host share a name. */
+/** Lists instances by name. Those on one host share a name. */
 function listNames(programs) {
   const names = Map.groupBy(programs, ({name}) => name), limit = 10
   const shown = [...names].slice(0, limit).map(([name, {length}]) => name + (length > 1 ? ` (${length})` : ''))
@@ -28,23 +29,23 @@ export function describeImpact({items, unreadNodes}) {
   return [
     now.length && `Will restart: ${listNames(now)}.`,
     later.length && `Applies on next start: ${listNames(later)}.`,
-    unreadNodes && `Applications connected to ${unreadNodes.join(', ')} could not be listed.`,
+    unreadNodes && `Instances connected to ${unreadNodes.join(', ')} could not be listed.`,
   ].filter(Boolean).join(' ')
 }
 
 let newest // the revision that the toast refers to
 
-// An application disappears briefly when it fails over to another node or its process manager
+// An instance disappears briefly when it fails over to another node or its process manager
 // restarts it.
 const gracePeriod = 5000
 
 /**
- * Reports rollout progress until every application runs the revision, one fails, or the rest are
+ * Reports rollout progress until every instance runs the revision, one fails, or the rest are
  * gone. before is their state before the save. A temporary change is undone immediately if it takes
- * down a previously healthy application.
+ * down a previously healthy instance.
  */
 export async function trackRollout(ns, revision, before, isTemporary) {
-  if (!before.some(restarts)) return
+  if (!before.some(isAwaited)) return
   newest = revision
   const report = text => newest === revision && toast('Saved as ', revisionLink(ns, revision), '. ', text)
   let reported, wasGone = 0, graceStart = Date.now()
@@ -55,8 +56,11 @@ export async function trackRollout(ns, revision, before, isTemporary) {
       graceStart = Date.now()
       continue
     }
-    const {running, failed, gone, total, isInProgress, isHarmful} = tally(list, before, revision)
-    const progress = `${running.length} of ${total} applications updated`
+    const {running, failed, gone, deferred, total, isInProgress, isHarmful} = tally(list, before, revision)
+    const progress = [
+      total > 0 && `${running.length} of ${count(total, 'instance')} updated`,
+      deferred.length > 0 && `Applies on next start: ${listNames(deferred)}`,
+    ].filter(Boolean).join('. ')
     if (progress !== reported) report(progress)
     reported = progress
 
@@ -68,7 +72,7 @@ export async function trackRollout(ns, revision, before, isTemporary) {
       return reportFailure({ns, revision, reason: describeFailure(failed, gone), aftermath: describeAftermath(failed)},
         isTemporary && isHarmful)
     }
-    if (gone.length) report(`${progress}; gone: ${listNames(gone)}`)
+    if (gone.length) report(`${progress}. Gone: ${listNames(gone)}`)
     return
   }
 }
@@ -85,14 +89,13 @@ function describeFailure(failed, gone) {
 const reasonExited = 'exited with status 0' // as in run_supervisor.go
 
 /**
- * Describes the state that a failure leaves applications in, or returns '' if they only
- * disappeared.
+ * Describes the state that a failure leaves instances in, or returns '' if they only disappeared.
  */
 function describeAftermath(failed) {
   if (failed.some(({reason}) => reason === reasonExited)) {
     return 'An application that exits with status 0 is not restarted.'
   }
-  return failed.length ? 'The failed applications keep their previous settings.' : ''
+  return failed.length ? 'The failed instances keep their previous settings.' : ''
 }
 
 async function reportFailure(failure, shouldUndo) {

@@ -73,7 +73,6 @@ function promotionField(promotion, to) {
   }
   function generate(value) {
     control.value = value
-    promotion.type = 'string'
     update()
   }
   update()
@@ -82,7 +81,7 @@ function promotionField(promotion, to) {
     h('div.row', h('span.key', keyName(key)),
       promotion.sourceKey !== key && h('span.hint', 'from ', mono(promotion.sourceKey)), isSecret && badge('Secret'),
       types, h('span.grow'),
-      isSecret && secretTools(box, generate, key)),
+      isSecret && secretTools(box, promotion.type === 'string' && generate, key)), // a promotion keeps the type
     box, note,
     h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Missing in ${to}`))
 }
@@ -108,7 +107,10 @@ export async function promote(from, to, keys, onDrafted) {
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
   const present = new Set(sources.map(({key}) => key))
   const promotions = planPromotion(sources, targets, to), title = ['Promote from ', mono(from), ' to ', mono(to)]
+  const failed = state.failures.get(from)
   const notes = [
+    failed && callout('danger', `${count(failed.length, 'instance')} failed in `, mono(from),
+      ', possibly because of these values.'),
     keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
       keys.filter(key => getDraft(from, key))),
     keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),

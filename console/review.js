@@ -1,7 +1,7 @@
 // Every write is reviewed in a dialog before it is sent.
 
 import {loadPrograms, describeImpact, trackRollout} from './programs.js'
-import {rowsNeedingEncryption, copyCommandHelp} from './secrets.js'
+import {rowsNeedingEncryption, copyCommandHelp, notesOf} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
@@ -223,7 +223,7 @@ async function previewBatch(ns, planned) {
   const forCLI = isCopy ? await rowsNeedingEncryption(ns, body.items) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
   const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI]))
-  const warnings = (body.notes ?? []).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
+  const warnings = notesOf(body).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
   const notes = [
     warnings.map(serverWarning),
     await explainSkipped(ns, body.left ?? []),

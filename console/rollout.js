@@ -5,22 +5,26 @@ const isService = ({state}) => state !== 'next-start'
 const sameRun = a => b => a.id === b.id && a.actor === b.actor
 const commandOf = ({name}) => name.split('@')[0]
 
+// A job gets a change at its next start. An object of "confman sync" that restarts nothing is in
+// the same state, but it still has to be written, which can fail. "confman run" sends a base name.
+export const isAwaited = program => isService(program) || /^(secret|configmap)\//.test(program.name)
+
 function groupOf(program, revision) {
+  if (isAwaited(program) && program.seen < revision) return 'pending'
   if (!isService(program)) return 'deferred'
-  if (program.seen < revision) return 'pending'
   // If it has run this revision, a later change broke it.
   if (program.state === 'failed') return program.revision < revision ? 'failed' : 'running'
   return ['running', 'waiting'].includes(program.state) ? program.state : 'pending'
 }
 
-// tally groups the applications in a response of the programs route by their progress towards a
+// tally groups the instances in a response of the programs route by their progress towards a
 // revision. before lists those that were running before it. isHarmful is true if the change took
-// down something that was healthy: an application failed, or no instance of its command remains.
+// down something that was healthy: an instance failed, or none of its command remains.
 export function tally({items, unreadNodes = []}, before, revision) {
   const groups = {running: [], failed: [], gone: [], pending: [], waiting: [], deferred: []}
   for (const program of items) groups[groupOf(program, revision)].push(program)
 
-  // A process manager may have replaced an application, possibly on another host.
+  // A process manager may have replaced an instance, possibly on another host.
   const services = items.filter(isService)
   const replacements = services.filter(program => !before.some(sameRun(program))).map(commandOf)
   for (const old of before.filter(old => isService(old) && !items.some(sameRun(old)))) {
@@ -34,7 +38,7 @@ export function tally({items, unreadNodes = []}, before, revision) {
   const isLost = groups.gone.some(old => healthy.includes(old) && !remaining.has(commandOf(old)))
   return {
     ...groups,
-    total: services.length + groups.gone.length,
+    total: items.length - groups.deferred.length + groups.gone.length,
     isInProgress: groups.pending.length + groups.waiting.length + unreadNodes.length > 0,
     isHarmful: isBroken || isLost && !unreadNodes.length,
   }

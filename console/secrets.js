@@ -1,4 +1,4 @@
-import {get, getEntries} from './api.js'
+import {get, getEntries, findNote} from './api.js'
 import {callout, codeBlock} from './components.js'
 import {isSealed, readLabel, namesNamespace, variableName} from './services.js'
 import {count, describeInvisible, mono, shellWord} from './format.js'
@@ -58,6 +58,17 @@ export async function loadRecipients(ns, signal) {
       return [...new Set(names.filter(Boolean)), ...unknown ? [count(unknown, 'unknown key')] : []]
     },
   }
+}
+
+/**
+ * Returns the notes of a dry run. The server's note about kept secrets names a flag of the CLI, so
+ * it is reworded.
+ */
+export function notesOf(result) {
+  const {text, keys = []} = findNote(result, 'secrets-kept') ?? {}
+  const names = keys.slice(0, 10).join(', ') + (keys.length > 10 ? ' and others' : '')
+  const own = `kept the existing secrets ${names}; to replace one, enter its value and select it as a secret`
+  return (result.notes ?? []).map(note => note === text ? own : note)
 }
 
 export const lacksRecipients = ({code}) => code === 'no-recipients'

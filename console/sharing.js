@@ -14,21 +14,23 @@ import {h, fill, patch} from './dom.js'
 
 function recipientsPart(ns, {managed, recipients}) {
   if (!recipients.length) return noRecipientsHelp(ns)
+  const hasRules = recipients.some(({rules}) => rules?.length) // that for * does not make it managed
   const row = recipient => h('tr',
     h('th', {scope: 'row'}, recipient.name ? mono(recipient.name) : h('span.muted', 'No name')),
     recordCell('Public key', h('span.mono', {title: recipient.publicKey}, abbreviate(recipient.publicKey))),
-    managed && recordCell('Rule', mono(recipient.rules?.join(', '))))
+    hasRules && recordCell('Sharing rule', mono(recipient.rules?.join(', ') || '–')))
   const byRules = [
     'Sharing rules decide who can decrypt new secrets. An admin of all namespaces changes them with ',
     mono('confman share -always'), '.',
   ]
   const byList = [
-    'New secrets are encrypted for these keys. Any writer can change ',
+    'New secrets are encrypted for these public keys. Any writer can change ',
     h('a', {href: href(ns, recipientsKey)}, 'the list'), '; use ', mono('confman share'), ' to re-encrypt too.',
   ]
   return [
     h('p.muted', managed ? byRules : byList),
-    recordTable('Recipients', ['Name', 'Public key', ...managed ? ['Rule'] : []], h('tbody', recipients.map(row))),
+    recordTable('Recipients', ['Name', 'Public key', ...hasRules ? ['Sharing rule'] : []],
+      h('tbody', recipients.map(row))),
   ]
 }
 
@@ -42,12 +44,12 @@ function secretsPart(secrets) {
   const describe = finding => h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, finding.text)
   const row = ({namespace, key, setAt, findings}) => h('tr',
     h('th.key', {scope: 'row'}, h('a', {href: href(namespace, key), 'data-row': true}, keyName(key))),
-    recordCell('Value set', setAt ? ago(setAt) : h('span.muted', 'unknown')),
-    recordCell('Attention', findings?.length ? findings.map(describe) : badge('none', 'success')))
+    recordCell('Last set', setAt ? ago(setAt) : h('span.muted', 'unknown')),
+    recordCell('Needs attention', findings?.length ? findings.map(describe) : badge('no', 'success')))
   return [
     h('p.muted', 'As reported by ', mono('confman secrets'),
       '. It is a checklist, not proof: a writer can forge the labels that it reads.'),
-    recordTable('Secrets', ['Key', 'Value set', 'Attention'], h('tbody', secrets.map(row))),
+    recordTable('Secrets', ['Key', 'Last set', 'Needs attention'], h('tbody', secrets.map(row))),
   ]
 }
 

@@ -28,7 +28,7 @@ function drawNavigation() {
 }
 
 const notice = (tone, text, ...actions) =>
-  h('div.notice', {class: tone, role: tone === 'danger' && 'alert'}, h('p.grow', text), actions)
+  h('div.notice', {class: tone, role: tone === 'danger' && 'alert'}, h('p.grow', text), h('div.row', actions))
 
 function drawNotices() {
   const asksToStay = state.me.role && deviceStorage instanceof Storage && !deviceStorage.stays
@@ -68,7 +68,7 @@ function rolloutNotice({ns, revision, reason, aftermath, undoneIn, undoError}) {
     drawNotices()
   }
   const outcome = undoneIn ? ['was undone in ', revisionLink(ns, undoneIn), '.']
-    : undoError ? `could not be undone: ${undoError}.` : 'has not been undone.'
+    : undoError ? `could not be undone: ${undoError}.` : 'was not undone automatically.'
   return notice('danger',
     [h('b', 'Rollout failed, '), `${reason}. Revision `, revisionLink(ns, revision), ' ', outcome, ' ', aftermath],
     !undoneIn && button('Undo…', () => { dismiss(); return undo({namespace: ns, revision, actor: state.me.actor}) },

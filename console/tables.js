@@ -20,19 +20,19 @@ export function valuePreview({value, isSecret = false}) {
 
 export const unsavedBadge = () => badge('Unsaved', 'info')
 
-/** Marks a namespace in which applications have failed. */
+/** Marks a namespace in which instances have failed. */
 export function failureBadge(ns) {
   const failed = state.failures.get(ns)?.length
   return failed && badge(`${failed} failed`, 'danger')
 }
 
-/** Creates a live notice for each of some namespaces in which applications have failed. */
+/** Creates a live notice for each of some namespaces in which instances have failed. */
 export function failureNotices(namespaces, signal) {
   const box = h('div.stack', {id: 'failures', role: 'status'})
   const notice = ns => {
     const failed = state.failures.get(ns), [{name, reason}] = failed
     return h('div.callout.danger.row', icon('alert'),
-      h('span.grow', h('b', `${count(failed.length, 'application')} failed in ${ns}. `), name, reason && ': ' + reason),
+      h('span.grow', h('b', `${count(failed.length, 'instance')} failed in ${ns}. `), name, reason && ': ' + reason),
       linkButton('Details', viewHref('applications', ns),
         {kind: 'small', 'aria-label': 'Details of the applications in ' + ns}))
   }
@@ -94,7 +94,7 @@ export function namespaceHeader(route) {
     pageHeader({
       crumbs: [['Settings', href()], ...environments ? [[service, viewHref('service', service)]] : []],
       title: ns,
-      badges: [productionBadge(ns), record?.rulesFor && badge('Rules for ' + record.rulesFor.join(', '))],
+      badges: [productionBadge(ns), record?.rulesFor && badge('Validation rules for ' + record.rulesFor.join(', '))],
       description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner]
         .filter(Boolean).join(' · '),
       actions: [
