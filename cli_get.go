@@ -299,7 +299,8 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		}
 		if !c.showSource {
 			l := layers[layers.last(name)]
-			return c.printValue(out, source(name), keys[0], l.Entries[l.keyOf[name]].Value) // a null is not empty here
+			keyOf, _, _ := processNaming.names(maps.Keys(l.Entries))
+			return c.printValue(out, source(name), keys[0], l.Entries[keyOf[name]].Value) // a null is not empty here
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
@@ -312,9 +313,6 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		}
 		return c.printMap(out, append(b, '\n'), variables, source)
 	}
-	if c.showSource {
-		return c.printSources(out, variables, source)
-	}
 	return c.printEnv(out, variables, source)
 }
 
@@ -325,13 +323,7 @@ func (c *cli) fetchLayers(ctx context.Context, refs references) (layers, error) 
 }
 
 // printSources prints NAME=VALUE lines, each with its namespace in a comment.
-func (c *getCmd) printSources(out *os.File, variables map[string]string, source sourceFunc) error {
-	if err := c.decryptOrMask(out, variables, source); err != nil {
-		return err
-	}
-	if err := c.checkLimits(out, variables, source); err != nil {
-		return err
-	}
+func printSources(out *os.File, variables map[string]string, source sourceFunc) error {
 	if !isTerminal(out) {
 		printNotes(envFileNotes(variables, false))
 	}
@@ -341,14 +333,6 @@ func (c *getCmd) printSources(out *os.File, variables map[string]string, source 
 		}
 	}
 	return nil
-}
-
-// checkLimits applies checkLimitedValues to output that a dotenv library may read.
-func (c *getCmd) checkLimits(out *os.File, variables map[string]string, source sourceFunc) error {
-	if c.plain || isTerminal(out) {
-		return nil
-	}
-	return checkLimitedValues(variables, func(name string) bool { return c.limits[source(name).ns] != nil })
 }
 
 // decryptOrMask rewrites the secrets in variables. It decrypts them with -show, and masks them with
@@ -385,8 +369,13 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 	if err := c.decryptOrMask(out, variables, source); err != nil {
 		return err
 	}
-	if err := c.checkLimits(out, variables, source); err != nil {
-		return err
+	if !c.plain && !isTerminal(out) { // a dotenv library may read it
+		if err := checkLimitedValues(variables, func(name string) bool { return c.limits[source(name).ns] != nil }); err != nil {
+			return err
+		}
+	}
+	if c.showSource {
+		return printSources(out, variables, source)
 	}
 	if c.hide { // recipients are not managed by "confman apply"
 		delete(variables, recipientsKey)

@@ -155,17 +155,16 @@ func (c *syncCmd) run(ctx context.Context, _ []string) error {
 // A syncer maintains one object. Only its own goroutine uses it.
 type syncer struct {
 	syncSpec
-	settingsState // fallbacks are only for reports; each rollout has the data that it may restore
+	settingsState // failures are only for invalid settings, and fallbacks only for reports
 	kube          *kubeClient
 	warn          func(format string, args ...any)
 
 	pending  bool     // the latest settings have not been considered yet
 	wanted   kubeData // the data of the newest valid settings
 	data     kubeData // what the object should hold: wanted, unless that was rejected
-	invalid  []string // by layer, why the latest settings cannot be used; nil if they can
 	rejected string   // why wanted was replaced by earlier data
 
-	rollouts map[string]*workloadRollout // by the workload's UID
+	rollouts map[string]*workloadRollout // by the workload's UID; each has the data that it may restore
 	status   syncStatus                  // the result of the last pass
 	backoff  time.Duration               // the pause after the last pass, if that hit a transient error
 	logged   string                      // the last problem in the log, while it lasts
@@ -202,9 +201,7 @@ func (s *syncer) run(ctx context.Context, client *apiClient) {
 	if err != nil {
 		return
 	}
-	for i, l := range s.latest {
-		s.latest[i] = l.decrypt()
-	}
+	s.latest.decrypt()
 
 	watcher := newLayerWatcher(client, s.refs, s.object.String(), s.kube.namespace, s.warn)
 	// With the same ID, a new process replaces the reports of the old one, which -wait would
@@ -237,7 +234,7 @@ func (s *syncer) follow(ctx context.Context, watcher *layerWatcher) {
 func (s *syncer) receive(index int, l layer) bool {
 	s.latest[index] = l
 	data, err := s.render(s.latest)
-	s.pending = s.pending || s.invalid != nil || err != nil || !maps.Equal(data, s.wanted)
+	s.pending = s.pending || s.failures != nil || err != nil || !maps.Equal(data, s.wanted)
 	if !s.pending && s.rejected == "" {
 		s.markCurrent()
 	}
@@ -247,12 +244,12 @@ func (s *syncer) receive(index int, l layer) bool {
 // accept makes the latest settings the object's, if they are valid.
 func (s *syncer) accept() {
 	data, err := s.render(s.latest)
-	s.pending, s.invalid = false, nil
+	s.pending, s.failures = false, nil
 	switch {
 	case err != nil:
 		s.warn("%v; leaving the object as it is", err)
 		for i := range s.latest {
-			s.invalid = append(s.invalid, s.invalidReason(err, i))
+			s.failures = append(s.failures, s.invalidReason(err, i))
 		}
 	case !maps.Equal(data, s.wanted):
 		for _, warning := range s.latest.warnings() {
@@ -267,7 +264,7 @@ func (s *syncer) accept() {
 
 // step makes one pass over the object and its workloads, and returns the time until the next.
 func (s *syncer) step(ctx context.Context) time.Duration {
-	if s.pending || s.invalid != nil && s.retryDecryption() {
+	if s.pending || s.failures != nil && s.retryDecryption() {
 		s.accept()
 	}
 	if s.data == nil {
@@ -305,9 +302,7 @@ func (s *syncer) step(ctx context.Context) time.Duration {
 // retryDecryption decrypts invalid settings again, because the kubelet updates a mounted private key
 // in place. It reports whether they have become valid.
 func (s *syncer) retryDecryption() bool {
-	for i, l := range s.latest {
-		s.latest[i] = l.decrypt()
-	}
+	s.latest.decrypt()
 	_, err := s.render(s.latest)
 	return err == nil
 }
@@ -322,20 +317,13 @@ func (s *syncer) logOnce(problem string) {
 
 // statusReports returns the object's status, one report per layer.
 func (s *syncer) statusReports() []programReport {
-	state := stateFailed
 	switch {
 	case s.pending:
-		state = stateStarting
-	case s.invalid != nil:
-		s.failures = s.invalid
-	case s.status.state == stateFailed:
-		s.failures = slices.Repeat([]string{s.status.reason}, len(s.latest))
-	case s.rejected != "":
-		s.failures = slices.Repeat([]string{s.rejected}, len(s.latest))
-	default:
-		state = s.status.state
+		return s.reports(programReport{State: stateStarting})
+	case s.failures != nil || s.rejected != "" || s.status.state == stateFailed:
+		return s.reports(programReport{State: stateFailed, Reason: cmp.Or(s.status.reason, s.rejected)})
 	}
-	return s.reports(programReport{State: state})
+	return s.reports(programReport{State: s.status.state})
 }
 
 // A layerError is a fault in one layer that "confman run" would accept.

@@ -34,9 +34,8 @@ type layer struct {
 	ns        string
 	delivery  delivery
 	allowed   allowlist
-	keyOf     map[string]string // by variable name
-	notes     []string          // warnings about its keys
-	collision error             // set if Values lacks a variable because several keys map to it
+	notes     []string // warnings about its keys
+	collision error    // set if Values lacks a variable because several keys map to it
 
 	// What the layer supplies to the application. Set by decrypt.
 	decrypted map[string]string     // by variable name
@@ -75,9 +74,7 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 	if err := c.writeCache(namespaces, ls); err != nil {
 		warnf(cacheWarning, err)
 	}
-	for i := range ls {
-		ls[i] = ls[i].decrypt()
-	}
+	ls.decrypt()
 	return ls, nil
 }
 
@@ -142,26 +139,22 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 // variables that the delivery needs, whether or not the allowlist lets the layer supply them.
 func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 	l.ns, l.delivery, l.allowed = ref.ns, c.delivery, c.limits[ref.ns]
-	stored := l.storedValues()
 	if l.Entries != nil {
 		values := maps.Clone(l.Entries)
 		maps.DeleteFunc(values, func(key string, _ typedValue) bool {
 			return !l.delivery.usesVariableNames() || l.delivery.hasOwnFile(key)
 		})
 		l.allowed.dropCollisions(values)
-		keys, notes, index := processNaming.names(maps.Keys(values))
-		l.Values, l.keyOf, l.notes = map[string]string{}, keys, nil
-		for name, key := range keys {
-			l.Values[name] = values[key].text()
-		}
+		variables, notes, err := processNaming.variables(values)
+		l.Values = variables
 		for _, note := range notes {
 			l.notes = append(l.notes, fmt.Sprintf("%s: %s", ref, note))
 		}
-		if err := index.check(); err != nil {
+		if err != nil {
 			l.collision = errors.New(asProblem(err).detail)
 		}
 	}
-	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, stored))
+	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, l.storedValues()))
 	return l
 }
 
@@ -197,6 +190,13 @@ func (l layer) decrypt() layer {
 		}
 	}
 	return l
+}
+
+// decrypt decrypts each layer in place.
+func (ls layers) decrypt() {
+	for i, l := range ls {
+		ls[i] = l.decrypt()
+	}
 }
 
 // tryDecrypt returns the plaintext of a secret that the user can decrypt, and any other value as it
