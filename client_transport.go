@@ -433,7 +433,7 @@ func (b *idleTimeoutBody) Close() error {
 // cannot have been applied.
 func (c *apiClient) transportError(req *http.Request, base string, err *url.Error, connected bool) error {
 	dropped := connected && !err.Timeout()
-	if dropped && strings.HasPrefix(base, "http:") && c.requiresHTTPS(base) {
+	if dropped && strings.HasPrefix(base, "http:") && c.requiresHTTPS(req.Context(), base) {
 		return httpsRequiredError(base) // the server has not read the request
 	}
 	if connected && isMutatingRequest(req.Method, req.URL.Query()) {
@@ -594,8 +594,12 @@ func proxyHint(req *http.Request) string {
 
 // requiresHTTPS probes whether a server rejects plain HTTP. Such a server may close the connection
 // before it has read a large request, in which case the client never sees its response.
-func (c *apiClient) requiresHTTPS(base string) bool {
-	resp, err := c.http.Get(base + "/health")
+func (c *apiClient) requiresHTTPS(ctx context.Context, base string) bool {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/health", nil)
+	if err != nil {
+		return false
+	}
+	resp, err := c.http.Do(req)
 	if err != nil {
 		return false
 	}
