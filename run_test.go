@@ -330,6 +330,44 @@ func TestWatcherSendsReports(t *testing.T) {
 	expect("common starting", "shop starting")
 }
 
+// TestWatcherFinalReport checks that a canceled poll that reaches the node late does not erase the
+// last report.
+func TestWatcherFinalReport(t *testing.T) {
+	t.Parallel()
+	var registry programRegistry
+	delayed := make(chan programReport, 1)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		report, err := parseProgramReport(r.Header.Get("Confman-Running"))
+		if err != nil {
+			t.Errorf("got a request for %s without a report", r.URL)
+			return
+		}
+		if report.State != stateFailed {
+			delayed <- report
+			<-r.Context().Done()
+			return
+		}
+		registry.register("shop", "app", report, 1)(false)
+		if len(delayed) > 0 {
+			registry.register("shop", "app", <-delayed, 1)(true)
+		}
+		w.Header().Set("Confman-Node", "node1")
+		w.WriteHeader(http.StatusNotModified)
+	})
+	w := newLayerWatcher(&apiClient{urls: []string{url}, http: http.DefaultClient}, references{{ns: "shop"}}, "api", "srv3", func(string, ...any) {})
+	w.start(t.Context(), layers{{ETag: `"1"`}}, []programReport{{State: stateStarting}})
+	eventually(t, waitTimeout, func() error {
+		if len(delayed) == 0 {
+			return errors.New("no poll yet")
+		}
+		return nil
+	})
+	w.finish([]programReport{{State: stateFailed}})
+	if got := registry.list("shop"); len(got) != 1 || got[0].State != stateFailed {
+		t.Errorf("got %+v, want the failure", got)
+	}
+}
+
 // A relay is a TCP proxy in front of a node that can simulate network failures.
 type relay struct {
 	url    string
@@ -631,6 +669,7 @@ func TestRunAllow(t *testing.T) {
 	n.put(t, shop, "LEVEL", "bad")
 	waitForReason(shop, "exit status 3")
 	waitForReason(texts, `"`)
+	svc.checkNotes("1-9", "1-10", "bad-10", "1-10") // the last child has its signal handler
 	svc.stop(7)
 }
 

@@ -17,6 +17,10 @@ import (
 	"unicode"
 )
 
+// reportDelay is how much later than a newer request an older one may reach a node. A node keeps
+// the report that arrives last, so the newer one is sent again after that time.
+const reportDelay = time.Second
+
 // A layerWatcher long-polls the layers of one application, and carries its status reports. Its
 // methods must be called from one goroutine, which must also receive from changes.
 type layerWatcher struct {
@@ -116,9 +120,12 @@ func (w *layerWatcher) finish(reports []programReport) {
 	w.publish(reports)
 	ctx, cancel := context.WithTimeout(context.Background(), failoverTimeout)
 	defer cancel()
-	for _, p := range w.polls {
-		if !p.ref.isPast() {
-			p.sendReport(ctx)
+	for _, delay := range []time.Duration{0, reportDelay} { // a canceled request may still arrive
+		time.Sleep(delay)
+		for _, p := range w.polls {
+			if !p.ref.isPast() {
+				p.sendReport(ctx)
+			}
 		}
 	}
 }
@@ -179,8 +186,8 @@ func (p *layerPoll) sendChangedReports(ctx context.Context) {
 		select {
 		case <-p.reportChanged:
 			p.mu.Lock()
-			if time.Since(p.started) < time.Second { // that poll's older report may arrive after this one
-				repeat = time.After(time.Second)
+			if time.Since(p.started) < reportDelay { // that poll's older report may arrive after this one
+				repeat = time.After(reportDelay)
 			}
 			p.mu.Unlock()
 		case <-repeat:
