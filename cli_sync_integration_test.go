@@ -190,6 +190,9 @@ func (s *kubeScene) deploy(kind, spec string) {
 // playKubelet starts the containers of the namespace until the test ends. Each start reads the
 // pod's objects again. A container crashes if any value is "crash", and stays unready if any is
 // "hang". With "pull" its image is missing, and with "pending" its pod is never scheduled.
+//
+// It does not start a pod that was created for other data. A failed pod could otherwise recover with
+// the restored data, and replace an old one, before sync has reverted the template.
 func (s *kubeScene) playKubelet() {
 	ctx := s.t.Context()
 	settled, restarts := map[string]bool{}, map[string]int{}
@@ -210,7 +213,7 @@ func (s *kubeScene) playKubelet() {
 			if settled[uid] || sources == nil {
 				continue
 			}
-			env, missing := kubeData{}, false
+			env, missing, outdated := kubeData{}, false, false
 			for _, source := range sources {
 				name := kubeName{kubeSecret, source.SecretRef.Name}
 				if name.name == "" {
@@ -219,6 +222,8 @@ func (s *kubeScene) playKubelet() {
 				o, _ := s.api.getObject(ctx, name)
 				maps.Copy(env, o.data)
 				missing = missing || !o.exists()
+				version := p.Metadata.Annotations[syncSpec{object: name}.versionAnnotation()]
+				outdated = outdated || version != "" && version != o.version()
 			}
 			has := func(word string) bool { return slices.Contains(slices.Collect(maps.Values(env)), word) }
 			waiting := func(reason string) kubeFields { return kubeFields{"waiting": kubeFields{"reason": reason}} }
@@ -226,7 +231,7 @@ func (s *kubeScene) playKubelet() {
 			container := kubeFields{"name": "app", "image": "app", "imageID": "", "ready": false, "restartCount": restarts[uid]}
 			phase, ready, retry := "Running", "False", true
 			switch {
-			case has("pending"):
+			case has("pending"), outdated:
 				continue
 			case has("pull"):
 				phase, container["state"] = "Pending", waiting("ImagePullBackOff")
@@ -588,6 +593,13 @@ func TestKubernetesSync(t *testing.T) {
 			}
 			s.send("POST", "secret", `{metadata: {name: frozen, annotations: {confman/owner: confman-sync}}, immutable: true}`)
 			s.send("POST", "resourcequota", `{metadata: {name: none}, spec: {hard: {configmaps: 0}}}`)
+			s.poll(func() error { // a quota takes effect only after its controller has seen it
+				out, _ := exec.Command("kubectl", "-n", s.ns, "create", "configmap", "quota", "--dry-run=server").CombinedOutput()
+				if !strings.Contains(string(out), "exceeded quota") {
+					return fmt.Errorf("want a refusal, got %s", out)
+				}
+				return nil
+			})
 			s.start("secret/big -file big1=a -file big2=b NS-big,NS", "secret/frozen NS", "configmap/quota NS", "secret/web NS")
 			const seeLog = "[A-Za-z ]+; see the log of confman sync$"
 			s.waitState("secret/big", "failed: .* 422"+seeLog)
@@ -644,12 +656,11 @@ func TestKubernetesSync(t *testing.T) {
 			s.waitState("secret/web", "running")
 
 			s.pod.replaceFile("confman-token", s.token("https://elsewhere.example.com"))
-			s.mustRun("set", s.ns, "A=3") // ends the long poll
-			s.sync.waitForLog("audience")
-			s.waitData("secret/web", kubeData{"A": "3"})
-			s.mustRun("set", s.ns, "A=4")
+			s.sync.waitForLog("audience") // at the next long poll
+			s.mustRun("set", s.ns, "A=3")
+			s.waitData("secret/web", two)
 			s.pod.replaceFile("confman-token", s.token(clusterURL))
-			s.waitData("secret/web", kubeData{"A": "4"})
+			s.waitData("secret/web", kubeData{"A": "3"})
 			if n := strings.Count(s.sync.errorOutput(), "audience is"); n != 1 {
 				s.t.Errorf("the rejection was logged %d times", n)
 			}
@@ -661,6 +672,7 @@ func TestKubernetesSync(t *testing.T) {
 			s.sync.waitForLog("cannot reach")
 			s.send("DELETE", "secret/web", "")
 			s.waitData("secret/web", one)
+			s.sync.waitForLog("(?s)cannot reach.*is up to date")
 
 			// Nor does a new process touch the object, so pods still start.
 			s.sync.stopSync()

@@ -96,8 +96,10 @@ func TestRunFileUpdates(t *testing.T) {
 		s, svc := start(t, "file-unwritable", "-file", "OTHER=other")
 		n.waitForState(t, "file-unwritable", stateRunning)
 		other := filepath.Join(svc.cmd.Dir, "other")
-		os.Remove(other)
-		os.Mkdir(other, 0o700)
+		eventually(t, waitTimeout, func() error { // the supervisor may restore the file in between
+			os.Remove(other)
+			return os.Mkdir(other, 0o700)
+		})
 		s.mustFailRollout("cannot write other", "set", "file-unwritable", "conf=2")
 		svc.checkFile("conf", "1")
 

@@ -441,6 +441,7 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 					if run == "" || test.isService {
 						return
 					}
+					c.nodes[0].waitForState(t, ns, stateNextStart) // it may be slow to take the terminal
 					c.nodes[0].put(t, ns, "LEVEL", "2")
 					s.waitForCache(ns, `"LEVEL":"2"`)
 					time.Sleep(2 * time.Second) // outlasts the supervisor's one-second debounce
@@ -631,6 +632,9 @@ func TestRunGuess(t *testing.T) {
 			test.setUp(t, svc.cmd)
 			svc.start()
 			svc.waitForNote("1")
+			if test.reason != "" { // it may not have read its input yet
+				c.nodes[0].waitForState(t, ns, stateNextStart)
+			}
 			c.nodes[0].put(t, ns, "LEVEL", "2")
 			if test.reason == "" {
 				svc.waitForNote("2")
@@ -705,9 +709,7 @@ sleep 600 & wait`
 	if got := s.mustRun("get", ns, "DB_POOL"); got != "10" {
 		t.Errorf("DB_POOL = %q, want 10", got)
 	}
-	if starts := replicas[1].readNotes(); strings.Join(starts, " ") != "10 10" {
-		t.Errorf("failed replica: got starts %q, want 10 10", starts)
-	}
+	replicas[1].checkNotes("10", "10")
 }
 
 // TestRunForwardsSignals checks that the supervisor forwards every signal that a child can use.
@@ -1172,13 +1174,12 @@ func startRollingFleet(t *testing.T, c *cluster, ns string) *rollingFleet {
 	t.Cleanup(client.Wait)
 	client.Go(func() {
 		for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
-			up := int32(0)
-			for _, addr := range f.addrs {
-				if probeURL(context.Background(), "http://"+addr) == nil {
-					up++
-				}
+			// A slow round may span two restarts. Those that fail two rounds were down together.
+			down := slices.Clone(f.addrs)
+			for range 2 {
+				down = slices.DeleteFunc(down, func(addr string) bool { return probeURL(context.Background(), "http://"+addr) == nil })
 			}
-			f.fewestUp.Store(min(up, f.fewestUp.Load()))
+			f.fewestUp.Store(min(int32(len(f.addrs)-len(down)), f.fewestUp.Load()))
 		}
 	})
 	return f

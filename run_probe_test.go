@@ -21,11 +21,17 @@ import (
 // levelProbe fails if LEVEL is "sick", or if the service's directory has a file named broken.
 const levelProbe = `echo secret-output; [ "$LEVEL" != sick ] && [ ! -e broken ] && [ -z "$CONFMAN_AGE_KEY" ]`
 
-// checkNotes expects the child to have noted exactly want.
+// checkNotes waits until the child has noted exactly want.
 func (svc *service) checkNotes(want ...string) {
 	svc.tb.Helper()
-	svc.waitForNote(want[len(want)-1])
-	if got := svc.readNotes(); !slices.Equal(got, want) {
+	var got []string
+	eventually(svc.tb, waitTimeout, func() error {
+		if got = svc.readNotes(); len(got) < len(want) {
+			return fmt.Errorf("the child noted only %q, want %q", got, want)
+		}
+		return nil
+	})
+	if !slices.Equal(got, want) {
 		svc.tb.Errorf("the child noted %q, want %q", got, want)
 	}
 }
@@ -107,8 +113,16 @@ func TestProbeCheck(t *testing.T) {
 		`[ "$LEVEL" = 1 ]`:                           "<nil>",
 		"echo secret-output; exit 4":                 "-probe failed: exit status 4",
 	} {
-		if err := (&healthProbe{target: target}).check(t.Context(), map[string]string{"LEVEL": "1"}); fmt.Sprint(err) != want {
-			t.Errorf("%s: got %v, want %s", target, err, want)
+		var got string
+		eventually(t, waitTimeout, func() error { // on a busy machine, an attempt may time out
+			err := (&healthProbe{target: target}).check(t.Context(), map[string]string{"LEVEL": "1"})
+			if got = fmt.Sprint(err); strings.Contains(got, "did not finish") {
+				return err
+			}
+			return nil
+		})
+		if got != want {
+			t.Errorf("%s: got %s, want %s", target, got, want)
 		}
 	}
 	for _, target := range []string{plain.URL + "/hangs", "sleep 600; true"} {
@@ -135,6 +149,7 @@ func TestRunProbe(t *testing.T) {
 	t.Run("restart", func(t *testing.T) {
 		probe := `echo "$LEVEL" >>probes; ` + levelProbe
 		s, svc := start(t, "probe-restart", "1", "-probe", probe, "--", "sh", "-c", noteScript)
+		svc.waitForNote("1")
 		good := n.waitForState(t, "probe-restart", stateRunning).Revision
 		os.RemoveAll(filepath.Join(s.dir, "cache"))
 		s.mustFailRollout(reason, "set", "probe-restart", "LEVEL=sick")
@@ -174,6 +189,7 @@ func TestRunProbe(t *testing.T) {
 	})
 	t.Run("unhealthy from the start", func(t *testing.T) {
 		s, svc := start(t, "probe-first", "down", "-probe", "[ -e repaired ]", "--", "sh", "-c", noteScript)
+		svc.waitForNote("down")
 		if p := n.waitForState(t, "probe-first", stateFailed); p.Revision != 0 || p.Reason != reason {
 			t.Errorf("got %+v, want the probe's status and revision 0", p)
 		}
