@@ -60,7 +60,7 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 		for _, d := range p.differences {
 			changes = append(changes, d.change())
 		}
-		if err := keys.names.checkAfter(keys.exists, changes); err != nil {
+		if err := keys.namesAfter(changes).check(); err != nil {
 			return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
 		}
 	}

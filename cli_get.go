@@ -144,7 +144,7 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	}
 	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(data.typedValues())
 	if err != nil {
-		return errors.New(asProblem(err).detail)
+		return describeProblem(err)
 	}
 	for _, note := range notes {
 		warnf("%s; -map prints every key", note)
@@ -153,15 +153,6 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 		warnShadowed(data, variables)
 	}
 	return c.printEnv(out, variables, source)
-}
-
-// variablesOf returns the values of a namespace by variable name, to be edited and written back.
-func variablesOf(data namespaceData, own bool) (map[string]string, error) {
-	variables, _, err := naming{own: own, roundTrip: true}.variables(data.typedValues())
-	if err != nil {
-		return nil, errors.New(asProblem(err).detail)
-	}
-	return variables, nil
 }
 
 // warnShadowed names the keys that variables lacks because another key has their variable name.
@@ -394,7 +385,7 @@ func printEnvFile(out *os.File, variables map[string]string, plain, isParsed boo
 		return fmt.Errorf("%s; if these are secrets, use -show to decrypt them", asProblem(err).detail)
 	}
 	if err != nil {
-		return errors.New(asProblem(err).detail)
+		return describeProblem(err)
 	}
 	if !isTerminal(out) {
 		printNotes(envFileNotes(variables, isParsed))

@@ -340,9 +340,9 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	variables, err := variablesOf(current, false)
+	variables, _, err := naming{roundTrip: true}.variables(current.typedValues())
 	if err != nil {
-		return err
+		return describeProblem(err)
 	}
 	before, err := redactEnvFile(variables)
 	if err != nil {

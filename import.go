@@ -370,7 +370,7 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 	case !f.verbatim:
 		notes.Notes = append(notes.Notes, f.sharedVariableNotes(after, stored)...)
 	case f.format == formatEnv:
-		err = variables.names.checkAfter(variables.exists, changes)
+		err = variables.namesAfter(changes).check()
 	}
 	return changes, notes, err
 }

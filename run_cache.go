@@ -146,12 +146,9 @@ func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 		})
 		l.allowed.dropCollisions(values)
 		variables, notes, err := processNaming.variables(values)
-		l.Values = variables
+		l.Values, l.collision = variables, describeProblem(err)
 		for _, note := range notes {
 			l.notes = append(l.notes, fmt.Sprintf("%s: %s", ref, note))
-		}
-		if err != nil {
-			l.collision = errors.New(asProblem(err).detail)
 		}
 	}
 	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, l.storedValues()))
@@ -163,11 +160,7 @@ func (l layer) storedValues() map[string]string {
 	if l.Entries == nil {
 		return l.Values
 	}
-	values := map[string]string{}
-	for key, v := range l.Entries {
-		values[key] = v.Value
-	}
-	return values
+	return textsOf(l.Entries)
 }
 
 // processNaming is the naming of a process's environment, in which http_proxy sets HTTP_PROXY too.

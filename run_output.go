@@ -267,7 +267,7 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 	b, err := renderDocument(f.format, values)
 	if err != nil {
-		return nil, errors.New(asProblem(err).detail)
+		return nil, describeProblem(err)
 	}
 	if !isDotnetFile(f.path) {
 		return b, nil
@@ -279,7 +279,7 @@ func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 			return fmt.Errorf("%s and %s hold the same setting, which .NET rejects; delete one of them", other, key)
 		}
 		if size += len(name); size > maxDocumentBytes {
-			return errors.New(asProblem(errDocumentTooLarge).detail)
+			return describeProblem(errDocumentTooLarge)
 		}
 		keyByName[name] = key
 		return nil

@@ -70,11 +70,6 @@ func (x *envNameIndex) collisionError(name string) error {
 		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
 }
 
-// checkAfter returns a 409 if applying changes to the existing keys would create a new collision.
-func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) error {
-	return x.after(existing, changes).check()
-}
-
 // A keySet indexes the keys of a namespace, both as stored and by environment variable name.
 type keySet struct {
 	exists map[string]bool
@@ -102,8 +97,8 @@ func (k keySet) resolve(name string) (string, error) {
 	return cmp.Or(k.names.keys[name], name), nil
 }
 
-// after returns the index after changes to the existing keys, with only the new collisions.
-func (x *envNameIndex) after(existing map[string]bool, changes []change) *envNameIndex {
+// namesAfter returns the index that changes would lead to, with only the new collisions.
+func (k keySet) namesAfter(changes []change) *envNameIndex {
 	after, changed := newEnvNameIndex(), map[string]bool{}
 	for _, ch := range changes {
 		changed[ch.Key] = true
@@ -111,13 +106,13 @@ func (x *envNameIndex) after(existing map[string]bool, changes []change) *envNam
 			after.add(ch.Key)
 		}
 	}
-	for key := range existing {
+	for key := range k.exists {
 		if !changed[key] {
 			after.add(key)
 		}
 	}
 	maps.DeleteFunc(after.collisions, func(name string, _ [2]string) bool {
-		_, existed := x.collisions[name]
+		_, existed := k.names.collisions[name]
 		return existed
 	})
 	return after

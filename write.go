@@ -182,7 +182,7 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 			before.names.add(r.name())
 		}
 		var keys, pairs []string
-		collisions := before.names.after(before.exists, cmd.Changes).collisions
+		collisions := before.namesAfter(cmd.Changes).collisions
 		for _, name := range slices.Sorted(maps.Keys(collisions)) {
 			pair := collisions[name]
 			keys, pairs = append(keys, pair[:]...), append(pairs, fmt.Sprintf("%s and %s (%s)", pair[0], pair[1], name))
