@@ -105,6 +105,14 @@ type difference struct {
 	To   *entry `json:"to"`
 }
 
+// change returns the change that has the effect of d.
+func (d difference) change() change {
+	if d.To == nil {
+		return change{Key: d.Key}
+	}
+	return change{d.Key, &d.To.Value, d.To.Type}
+}
+
 // text formats d as "-" and "+" lines.
 func (d difference) text() (lines string) {
 	if d.From != nil {

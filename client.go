@@ -340,14 +340,6 @@ func (d namespaceData) withoutUnchanged(changes []change) []change {
 	})
 }
 
-// change returns the change that has the effect of d.
-func (d difference) change() change {
-	if d.To == nil {
-		return change{Key: d.Key}
-	}
-	return change{d.Key, &d.To.Value, d.To.Type}
-}
-
 // deletions returns the changes that delete keys.
 func deletions(keys []string) (changes []change) {
 	for _, key := range keys {

@@ -529,18 +529,16 @@ func (v *view) copyChanges(from, to nsRevision, keys []string, start string, pru
 		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !prune {
 			continue
 		}
-		ch := change{Key: d.Key}
 		if d.From != nil {
 			size += len(d.From.Value)
 		}
 		if d.To != nil {
-			ch.Value, ch.Type = &d.To.Value, d.To.Type
 			size += len(d.To.Value)
 		}
 		if size > maxChangedBytes || len(changes) == maxChanges {
 			return changes, redacted, d.Key, nil
 		}
-		changes = append(changes, ch)
+		changes = append(changes, d.change())
 	}
 	return changes, redacted, "", nil
 }
