@@ -883,11 +883,15 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.fill("API key name", "web")
 	p.press("Enter") // an empty list does not mean all namespaces
 	p.waitFor(`document.activeElement.ariaLabel === 'Allowed namespaces'`)
+	p.fill("Allowed namespaces", " ")
+	p.waitText("Enter a namespace")
 	p.fill("Allowed namespaces", "shop-*, shpo-dev")
 	p.waitText("No namespace matches shpo-dev yet")
 	p.fill("Allowed namespaces", "shop-*")
 	p.choose("Role", "admin")
 	p.choose("Expires", "90")
+	p.click("Review")
+	p.click("Back") // keeps the input
 	p.fill("Additional read-only namespaces", "common")
 	p.press("Enter")
 	p.waitText("Read-write access to shop-* Read access to common Expires on", "#dialog")
@@ -935,16 +939,20 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.waitText("Expires on Jan 1, 2101")
 	n.request(t, "PUT", "/api/v1/keys/web", `{"role":"reader","namespaces":["common"]}`)
 	p.click("Save")
-	p.waitText("Nothing was changed", "#dialog")
+	p.waitText("Your change Read access to all namespaces Expires on Jan 1, 2101", "#dialog")
 	checkPolicy(`reader ["common"] []`)
-	p.closeDialog()
+	p.choose("Role", "admin") // the form continues from the other edit
+	p.click("Review")
+	p.confirm()
+	checkPolicy(`admin ["common"] []`)
+	p.waitText("web admin", "tbody")
 
 	p.click("Revoke web")
 	p.waitText("stops working immediately")
 	p.waitText("shop-dev", "#reads")
 	p.evalString(`(realFetch => { window.fetch = async (url, init) => { if (init?.method === 'DELETE') await realFetch(url, init); return realFetch(url, init) } })(fetch), 0`)
 	p.confirm()
-	p.waitGone("web reader")
+	p.waitGone("web admin")
 	c.waitKeyKnown(key, false)
 
 	// While a node is down, an API key that seems unused may not be.
@@ -1019,13 +1027,18 @@ func TestConsoleTypes(t *testing.T) {
 	p.click("Different")
 	p.waitKeys("limit")
 
-	// Secret is preselected for a password that replaces a placeholder, and for a deleted secret.
+	// Secret is preselected for a password that replaces a placeholder, for a deleted secret, and
+	// for another spelling of a secret. Those two pass on their types.
 	n.put(t, dev, "DB_PASSWORD", "todo")
 	n.delete(t, prod, "hosts")
-	for _, key := range []string{dev + "/DB_PASSWORD", prod + "/hosts"} {
+	for key, typ := range map[string]string{dev + "/DB_PASSWORD": "string", prod + "/hosts": "json", prod + "/Pin": "number"} {
 		p.visit("#/" + key)
+		if typ == "number" {
+			p.click("Create anyway")
+		}
 		p.fill("Value", "hunter2")
 		p.waitText("Secret Unsaved", "tbody")
+		p.waitFor(control("Type") + `.value === '` + typ + `'`)
 		p.click("Discard")
 	}
 
@@ -1131,6 +1144,8 @@ func TestConsoleUndone(t *testing.T) {
 	p.waitFor(`[...document.querySelectorAll('.change-summary b')].map(e => e.textContent).join() === 'ana'`)
 	p.fill("Filter by actor", "nobody")
 	p.waitText("No changes by nobody")
+	p.fill("Filter by actor", strings.Repeat("x", 100_000))
+	p.waitText("No changes by xxx")
 }
 
 // TestConsoleEnvSecrets checks how secrets affect the home page, and the import and export of a .env
@@ -1151,6 +1166,14 @@ func TestConsoleEnvSecrets(t *testing.T) {
 	p.visit("#/-/import/" + prod)
 	p.fill("Settings to import", "PIN=(sealed)\nPORT=80\nSHOP_LICENCE=42\n")
 	p.waitFor(picker + ` === 'Secret: PORTfalse,Secret: SHOP_LICENCEtrue'`)
+	p.fill("Settings to import", "PIN=\nPORT=80\n") // a template does not empty a secret
+	p.waitFor(picker + ` === 'Secret: PINfalse,Secret: PORTfalse'`)
+
+	// A lost response does not leave the secret out of the import.
+	p.evalString(`window.real = fetch, window.fetch = (url, init) => url.includes('seal') ? Promise.reject(new TypeError()) : real(url, init), 0`)
+	p.fill("Settings to import", "PIN=3\n")
+	p.waitText("No response from", "#import-status")
+	p.evalString(`window.fetch = real, 0`)
 	p.fill("Settings to import", "PIN=3\nSHOP_LICENCE=42\n")
 	p.save()
 	p.waitHash("#/" + prod)
@@ -1223,6 +1246,36 @@ func TestConsolePromotion(t *testing.T) {
 	p.click("Review")
 	p.waitText("Nothing to promote")
 	p.closeDialog()
+
+	// A password that replaces a plain value is encrypted, and so is a new key that is a secret in
+	// another environment. Escape keeps the input, and Cancel does not.
+	n.patch(t, from, `{"DB_URL":"postgres://localhost/pay","LICENCE":"trial","SERIAL":"none"}`)
+	n.request(t, "PATCH", "/api/v1/config/pay-qa?seal", `{"LICENCE":"a"}`)
+	p.waitFor(`state.namespaces.has('pay-qa')`)
+	p.click("Clear")
+	for _, key := range []string{"DB_URL", "LICENCE", "SERIAL"} {
+		p.click("Select " + key)
+	}
+	p.click("Promote…")
+	p.fill("Value of SERIAL", "abandoned")
+	p.click("Cancel")
+	p.click("Promote…")
+	p.waitFor(control("Value of SERIAL") + `.value === 'none'`)
+	typed := map[string]string{"DB_URL": "postgres://pay:hunter3@db/pay", "LICENCE": "hunter4", "SERIAL": "hunter5"}
+	for key, value := range typed {
+		p.fill("Value of "+key, value)
+	}
+	p.click("Secret: SERIAL")
+	p.closeDialog()
+	p.click("Promote…")
+	p.waitFor(`$('dialog').open`)
+	p.save()
+	for key, want := range typed {
+		if got := s.mustRun("get", to, key); got != want || !isEncrypted(n.get(t, to, key).Value) {
+			t.Errorf("%s is %q, want %q as a secret", key, got, want)
+		}
+	}
+	n.patch(t, to, `{"DB_URL":null,"LICENCE":null,"SERIAL":null}`)
 
 	// The rules decide, whatever the list says.
 	n.put(t, to, recipientsKey, "age1typo")
@@ -1415,6 +1468,12 @@ func TestConsoleImportExport(t *testing.T) {
 	p.visit("#/-/import/" + ns)
 	upload("web.env", "new Uint8Array([255, 254, 67, 0, 61, 0, 51, 0])")
 	p.waitFor(`document.querySelector('textarea').value === 'C=3'`)
+	p.waitText("1 new setting")
+
+	// The same file can be chosen again. One that is far too large is not opened.
+	p.waitFor(`(input => (input.onclick(), !input.files.length))(` + control("File") + `)`)
+	upload("dump.env", "new Uint8Array(17 << 20)")
+	p.waitText("dump.env is too large")
 }
 
 // TestConsoleSecrets checks that typed and pasted passwords are encrypted, and that the web UI
@@ -1724,6 +1783,7 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 		{`await real(url, init); return real(url, init)`, "four", "version 4"},
 		{`return page504()`, "five", "was not saved"},
 		{`return new Response('<h1>Sign in</h1>', {status: 403})`, "six", "returned 403"},
+		{`return new Response('', {status: 431})`, "six", "Too many settings for one request"},
 		{`return real(url.replace('/batch/', '/unknown-to-older-nodes/'), init)`, "seven", "Finish the upgrade"},
 	} {
 		p.evalString(`window.proxy = async (url, init) => { ` + step.proxy + ` }, 0`)
@@ -1817,6 +1877,40 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 		t.Error("the edits were not saved as one revision that keeps the secret")
 	}
 
+	// A review does not open if its input changes while it loads. Here, Secret is turned on.
+	outdate := func(checkbox, dryRunsBefore, review string) {
+		t.Helper()
+		isOpen := p.evalString(`(async (real, before) => {
+			window.fetch = (url, init) => {
+				if (url.includes('dry-run') && before-- === 0) document.querySelector('` + checkbox + `').click()
+				return real(url, init)
+			}
+			await ` + review + `
+			window.fetch = real
+			return $('dialog').open
+		})(fetch, ` + dryRunsBefore + `)`)
+		if isOpen != "false" {
+			t.Fatalf("%s offers to save a secret as plaintext", review)
+		}
+		p.click("Discard")
+	}
+	edit("serial", "hunter6")
+	outdate("#panel [type=checkbox]", "0", `(await import('./console/drafts.js')).reviewDrafts('`+ns+`')`)
+	p.visit("#/-/import/" + ns)
+	p.fill("Settings to import", "serial=hunter6")
+	p.waitText("1 new setting")
+	outdate(".secret-picker input", "1", `$('review').form.onsubmit(new Event('submit'))`)
+	p.waitHash("#/" + ns)
+
+	// Rendering stays in proportion to a stored value, and a type can have any name.
+	n.request(t, "PUT", keyPath(ns, "deep")+"?raw&type=json", strings.Repeat("[", 500)+strings.Repeat("]", 500))
+	n.request(t, "PUT", keyPath(ns, "marks")+"?raw&type=constructor", strings.Repeat("a\u200b", 1000))
+	p.visit("#/" + ns + "/deep")
+	p.waitFor(`document.querySelector('.version .diff').textContent.length < 50_000`)
+	p.visit("#/" + ns + "/marks")
+	p.waitText("onstructor, version 1", "#panel")
+	p.waitFor(`(e => e.textContent.length === 2000 && e.children.length === 100)(document.querySelector('.version ins'))`)
+
 	// A file that names an existing secret stays out of browser storage. All its rows can be reviewed.
 	p.visit("#/-/import/" + ns)
 	p.fill("Settings to import", `{"late":"hunter4"}`)
@@ -1840,6 +1934,11 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.click("Show more (1 setting left)")
 	p.waitText("K200", "#dialog")
 	p.closeDialog()
+	for i := 201; i < 1002; i++ {
+		fmt.Fprintf(&lines, "K%03d=v\n", i)
+	}
+	p.fill("Settings to import", lines.String())
+	p.waitText("Not listed: 2 settings")
 
 	// Invalid recipients are not reported as missing, since the advice would replace them.
 	n.put(t, ns, recipientsKey, "age1typo")

@@ -5,7 +5,7 @@ import {review} from './review.js'
 import {loadLive, ignoreOutage} from './store.js'
 import {quiet, get, getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, pageHeader, recordCell, recordTable, openDialog,
-  cancelButton, submitButton} from './components.js'
+  cancelButton, submitButton, showError} from './components.js'
 import {state, isUnrestrictedAdmin} from './state.js'
 import {isSystem, matchesPattern} from './services.js'
 import {ago, longDate, mono, runCommand, shellWord} from './format.js'
@@ -23,6 +23,8 @@ export function describeAccess({role, namespaces, reads, through, grants = []}) 
       namespaces && !namespaces.includes('*') ? mono(namespaces.join(', ')) : 'all namespaces'))
 }
 
+const listKeys = (query, signal) => getList('/keys', query, {signal, headers: {'Confman-Include': 'etag'}})
+
 /** @type {import('./router.js').View} */
 export async function accessView(route, signal) {
   if (!isUnrestrictedAdmin()) {
@@ -32,7 +34,7 @@ export async function accessView(route, signal) {
   }
   const rows = h('tbody'), warning = h('div')
   await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
-    const {items, unreadNodes} = await getList('/keys', {}, {signal, headers: {'Confman-Include': 'etag'}})
+    const {items, unreadNodes} = await listKeys({}, signal)
     fill(rows, items.map(key => keyRow(key, !!unreadNodes)))
     fill(warning, unreadNodes && callout('warning',
       `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
@@ -101,11 +103,11 @@ function describeUnmatched(patterns) {
   return unmatched.length ? `No namespace matches ${unmatched.join(', ')} yet. Check the spelling.` : ''
 }
 
-function validatePatterns(text) {
+function validatePatterns(text, isRequired = false) {
   const patterns = splitList(text)
   const invalid = patterns.find(ns => !/^([A-Za-z0-9][\w.-]{0,127}|([A-Za-z0-9][\w.-]*)?\*[\w.-]*)$/.test(ns))
   if (invalid) return {error: invalid + ' is not a valid namespace or wildcard pattern'}
-  return text && !patterns.length ? {error: 'Enter a namespace'} : {warning: describeUnmatched(patterns)}
+  return isRequired && !patterns.length ? {error: 'Enter a namespace'} : {warning: describeUnmatched(patterns)}
 }
 
 const patternsInput = (patterns, placeholder) =>
@@ -152,8 +154,8 @@ function expiryPicker(current) {
   }
 }
 
-/** Opens the form that edits an API key, or without one creates it. */
-function editKey(key) {
+/** Opens the form that edits an API key, or without one creates it. notice appears above it. */
+function editKey(key, notice) {
   const name = h('input.mono', {
     required: true, placeholder: 'web-server', 'data-autofocus': true, autocapitalize: 'off',
   })
@@ -168,41 +170,55 @@ function editKey(key) {
   scope.addEventListener('change', updateReads)
   updateReads()
   role.toggleAttribute('data-autofocus', !!key)
-  openDialog({
-    title: key ? ['Edit API key ', mono(key.name)] : 'New API key',
-    body: [
-      !key && field('API key name', name, validateName), field('Role', role), field('Scope', scope),
-      showWhen(scope, 'some', field('Allowed namespaces', namespaces, validatePatterns), namespaces),
-      readsField, expiry.element,
-    ],
+  const body = [
+    notice, !key && field('API key name', name, validateName), field('Role', role), field('Scope', scope),
+    showWhen(scope, 'some', field('Allowed namespaces', namespaces, text => validatePatterns(text, true)), namespaces),
+    readsField, expiry.element,
+  ]
+  const open = () => openDialog({
+    title: key ? ['Edit API key ', mono(key.name)] : 'New API key', body,
     actions: [cancelButton(), submitButton('Review')],
     onSubmit() {
       const isLimited = scope.value === 'some', readOnly = isLimited ? splitList(reads.value) : []
       reviewKey(key, key?.name ?? name.value.trim(), {
         role: role.value, principal: key?.principal, notAfter: expiry.value,
         namespaces: isLimited ? splitList(namespaces.value) : null, reads: readOnly.length ? readOnly : undefined,
-      })
+      }, open)
     },
   })
+  open()
+}
+
+const describePolicy = (heading, policy) => h('section', heading && h('h3', heading), describeAccess(policy),
+  h('p', policy.notAfter ? 'Expires on ' + longDate(policy.notAfter) : 'Never expires'))
+
+/** Starts an edit again from the current state of an API key. policy is the one that was refused. */
+async function showConflict(name, policy) {
+  const {items} = await listKeys({consistent: true})
+  const current = items.find(key => key.name === name && key.etag)
+  if (!current) return showError(`API key ${name} has just been revoked. Nothing was changed.`)
+  editKey(current, callout('warning',
+    h('p', 'This API key changed while you were editing, so nothing was saved. The form shows its current state.'),
+    describePolicy('Your change', policy)))
 }
 
 /**
  * Reviews the policy of an API key. old is undefined for a new one. The server keeps its issuer and
  * claims.
  */
-function reviewKey(old, name, policy) {
-  const describe = (heading, policy) => h('section', heading && h('h3', heading), describeAccess(policy),
-    h('p', policy.notAfter ? 'Expires on ' + longDate(policy.notAfter) : 'Never expires'))
+function reviewKey(old, name, policy, onBack) {
   const unmatched = describeUnmatched([...policy.namespaces ?? [], ...policy.reads ?? []])
   review({
     title: [old ? 'Change API key ' : 'Create API key ', mono(name)], verb: old ? 'Save' : 'Create',
     notes: [
-      old && describe('Before', old), describe(old && 'After', policy), unmatched && callout('warning', unmatched),
+      old && describePolicy('Before', old), describePolicy(old && 'After', policy),
+      unmatched && callout('warning', unmatched),
     ],
     request: {
       method: 'PUT', path: '/keys/' + name,
       headers: old ? {'If-Match': old.etag} : {'If-None-Match': '*'}, body: policy,
     },
+    onBack, onConflict: old && (() => showConflict(name, policy)),
     onSaved: response => old || showNewKey(response),
   })
 }

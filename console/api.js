@@ -66,7 +66,7 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
     throw problem({status: 307, outcome: 'not-applied', detail})
   }
   if (!response.headers.get('Confman-Node')) { // a proxy responded; after a 4xx it has not forwarded the request
-    const detail = status === 414 ? 'Too many settings for one request. Select fewer'
+    const detail = [414, 431].includes(status) ? 'Too many settings for one request. Select fewer'
       : `A proxy in front of ${node} returned ${status || 'a redirect'} ${statusText}`
     throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }

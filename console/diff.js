@@ -87,14 +87,16 @@ export function restoreLineEndings(original, edited) {
   return parts.slice(0, -1).join('')
 }
 
+const maxIndent = 20 // levels; without a limit, the output grows with the square of the depth
+
 // formatJSON pretty-prints JSON. It changes only whitespace, so numbers keep their precision.
 export function formatJSON(text) {
   const out = []
   let depth = 0, last = ''
-  for (const [token] of text.matchAll(/"(?:\\.|[^"\\])*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
+  for (const [token] of text.matchAll(/"(?:\\.|[^"\\])*"?|[{}[\],:]|[^\s{}[\],:"]+/g)) {
     const isFirst = last === '{' || last === '[', closes = token === '}' || token === ']'
     if (closes && depth) depth-- // the history may pass an old value of another type
-    if (closes ? !isFirst : isFirst || last === ',') out.push('\n', '  '.repeat(depth))
+    if (closes ? !isFirst : isFirst || last === ',') out.push('\n', '  '.repeat(Math.min(depth, maxIndent)))
     out.push(token)
     if (token === '{' || token === '[') depth++
     if (token === ':') out.push(' ')

@@ -7,7 +7,7 @@ import {isConfigEvent, renameCounterpart} from './store.js'
 import {quiet, batchRequest, send, get, getEntry, getEntries, ifMissing, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
-import {state, on, canWrite, getDraft, setDraft, setDrafts, listDrafts, href} from './state.js'
+import {on, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
 import {isSealed} from './services.js'
 import {ago, count, mono} from './format.js'
 import {$, h, patch, sleep} from './dom.js'
@@ -89,7 +89,7 @@ export const suggestComment = (ns, comment) => inputs.get(ns)?.comment || inputs
  * @type {(ns: string, options?: {consistent?: boolean, notes?: any[]}) => Promise<any>}
  */
 export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
-  const {route} = state, edits = listDrafts(ns)
+  const hasMovedOn = watchUser(), edits = listDrafts(ns)
   if (!edits.length) return closeDialog()
   for (const edit of edits) { // a key from a URL may contain "..", which would address another namespace
     const error = validateKey(edit.key).error || typeError(edit)
@@ -97,7 +97,7 @@ export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
   }
 
   const current = await currentEntries(ns, edits.map(({key}) => key), consistent)
-  if (route !== state.route) return // the user has navigated away
+  if (hasMovedOn()) return
   for (const [i, edit] of edits.entries()) {
     if (current[i]?.revision === edit.base?.revision) continue
     const renamed = !current[i] && await followRename(ns, edit.key)
@@ -111,7 +111,7 @@ export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
   const request = batchRequest(ns, edits.map(({key, value, type, isSecret, base}) =>
     [key, {value, type, ...isSecret && {seal: true}, ifRevision: base?.revision ?? 0}]))
   const warnings = await dryRun(request)
-  if (route !== state.route) return
+  if (hasMovedOn()) return
   review({
     title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input: inputs.get(ns),
     rows: edits.map(edit =>

@@ -4,7 +4,7 @@ export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is
 export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
 export const mono = text => h('span.mono', text)
 export const isBooleanText = value => value === 'true' || value === 'false'
-export const typeName = type => ({string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
+export const typeName = type => ({__proto__: null, string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
 export const shortDate = date => date.toLocaleDateString('en', {day: 'numeric', month: 'short'})
 export const longDate = timestamp => new Date(timestamp).toLocaleDateString('en', {dateStyle: 'medium'})
 export const clockTime = date => date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})
@@ -52,15 +52,19 @@ setInterval(() => {
 const invisible =
   String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f])(?!\r\n)[[\p{Cc}\p{Cf}\p{Z}]--[ \t\n]]`
 
+const maxLabels = 100 // in one text; thousands take seconds to lay out
+
 /**
  * Labels invisible characters and leading or trailing whitespace. For a fragment, hasStart and
  * hasEnd specify which ends of the full text it includes.
  */
 export function markInvisible(text, hasStart = true, hasEnd = true) {
   if (!/[^ -~]|^ | $/.test(text)) return [text] // the full pattern is slow to compile
-  const pattern = [hasStart && '^\\s+', hasEnd && '\\s+$', invisible].filter(Boolean).join('|')
-  return text.split(new RegExp(`(${pattern})`, 'v'))
-    .map((part, i) => i % 2 ? h('span.invisible', {'data-label': describeInvisible(part)}, part) : part)
+  const trailing = '(?<!\\s)\\s+$' // the lookbehind keeps it from scanning a run once per character
+  const pattern = [hasStart && '^\\s+', hasEnd && trailing, invisible].filter(Boolean).join('|')
+  const parts = text.split(new RegExp(`(${pattern})`, 'v'), 2 * maxLabels)
+  return [...parts, text.slice(parts.join('').length)]
+    .map((part, i) => i % 2 && part ? h('span.invisible', {'data-label': describeInvisible(part)}, part) : part)
 }
 
 export function describeInvisible(text) {

@@ -96,6 +96,7 @@ export async function historyView(route, signal) {
     return reload()
   })
   actor.value = options.actor
+  actor.maxLength = 500 // the text outlasts the view, which could not load if it overflowed the URL
   const verdicts = {} // of isWhollyUndone
 
   const revertOf = change => !change.isSuperseded && state.reverts.find(({revision}) => revision === change.revision)

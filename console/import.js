@@ -8,14 +8,17 @@ import {quiet, configPath, send, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
 import {state, drafts, setDraft, href, go} from './state.js'
-import {isSealed, readLabel, typeOf, siblingsOf, recipientsKey, variableName} from './services.js'
+import {isSealed, isEmptySecret, readLabel, typeOf, siblingsOf, recipientsKey, variableName} from './services.js'
 import {count} from './format.js'
 import {h, fill, sleep} from './dom.js'
+
+const maxFileSize = 16 << 20 // twice the most that a node accepts, for UTF-16
 
 /**
  * Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. Properties may be Latin-1.
  */
 async function readFile(file) {
+  if (file.size > maxFileSize) throw problem({detail: file.name + ' is too large to import'})
   const bytes = await file.arrayBuffer(), mark = new Uint8Array(bytes).slice(0, 2).join()
   try {
     return new TextDecoder({'255,254': 'utf-16le', '254,255': 'utf-16be'}[mark] || 'utf-8', {fatal: true}).decode(bytes)
@@ -40,6 +43,11 @@ function detectFormat(text, fileName = '') {
 
 /** Reports whether a dry run left out secrets that the file names. They are not among its items. */
 const keepsSecrets = result => !!findNote(result, 'secrets-kept')
+
+/** Ignores the node's refusal to encrypt a whole file. Any other failure says nothing about it. */
+function ifUnencryptable(error) {
+  if (![400, 409, 413, 422].includes(error.status)) throw error
+}
 
 /**
  * @typedef {object} Candidate  A setting that an import changes, and that can be encrypted.
@@ -67,14 +75,18 @@ async function findCandidates(ns, format, plain, runSealed, elsewhere) {
 
   // Existing secrets are kept unless they are selected. Selecting everything reveals those with a
   // new value.
-  const sealed = keepsSecrets(plain) ? await runSealed().catch(() => null) : null
+  const sealed = keepsSecrets(plain) ? await runSealed().catch(ifUnencryptable) : null
   for (const {key, from, to} of sealed?.items ?? []) {
     if (!to || !isSealed(from?.value) || candidates.has(key)) continue
-    // Ciphertext that was exported from another namespace keeps its label, and is not suggested.
-    candidates.set(key, {isSuggested: format === 'env' && readLabel(to.value)?.ns === ns})
+    // An empty value, as in a template, is not suggested. Nor is ciphertext that was exported from
+    // another namespace, which keeps its label.
+    candidates.set(key, isEmptySecret(to.value) ? {value: '', isSuggested: false}
+      : {isSuggested: format === 'env' && readLabel(to.value)?.ns === ns})
   }
   return candidates
 }
+
+const maxCheckboxes = 1000
 
 /** Creates a checkbox for each candidate. choices holds the user's decisions by key. */
 function secretPicker(choices, onChange) {
@@ -97,7 +109,9 @@ function secretPicker(choices, onChange) {
       candidates = next
       element.hidden = !candidates.size
       fill(element, h('legend', 'Select the secrets to encrypt. Reading them will require a private key.'),
-        [...candidates.keys()].sort().slice(0, 1000).map(checkbox))
+        [...candidates.keys()].sort().slice(0, maxCheckboxes).map(checkbox),
+        candidates.size > maxCheckboxes && h('p.hint.warning',
+          `Not listed: ${count(candidates.size - maxCheckboxes, 'setting')}. To choose among those, split the file.`))
     },
     mapRow(row) {
       if (!isSecret(row.key) || !isSealed(row.to?.value)) return row
@@ -120,7 +134,10 @@ export async function importView({ns}, signal) {
     value: draft.value ?? '', placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false',
     autocapitalize: 'off', oninput: preview,
   })
-  const file = h('input', {type: 'file', onchange: () => file.files[0] && open(file.files[0])})
+  const file = h('input', {
+    type: 'file', onchange: () => file.files[0] && open(file.files[0]),
+    onclick() { file.value = '' }, // or choosing the same file after correcting it would not be a change
+  })
   const secrets = secretPicker(choices, preview)
   const documentNumber = h('input', {type: 'number', min: 1, placeholder: 'if the file has several', oninput: preview})
   const documentField = field('Document', documentNumber)

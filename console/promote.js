@@ -4,26 +4,38 @@
 import {valuePreview} from './tables.js'
 import {textControl, isPlainEnter} from './editor.js'
 import {reviewDrafts, showRejection, suggestComment} from './drafts.js'
-import {describeSecret, copyCommand} from './secrets.js'
+import {describeSecret, secretVariables, copyCommand} from './secrets.js'
 import {typeError} from './rules.js'
 import {getEntries} from './api.js'
-import {button, badge, callout, secretTools, openDialog, closeDialog, cancelButton, submitButton,
+import {button, badge, callout, secretTools, openDialog, closeDialog, submitButton,
   showError} from './components.js'
-import {state, getDraft, setDrafts} from './state.js'
-import {isSealed, typeOf, isProduction, spellingID} from './services.js'
+import {looksLikePassword} from './password.js'
+import {state, getDraft, setDrafts, watchUser} from './state.js'
+import {isSealed, typeOf, isProduction, siblingsOf, spellingID, variableName} from './services.js'
 import {count, keyName, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 const pageSize = 100
 
-/** @typedef {import('./state.js').Draft & {key: string, sourceKey: string}} Promotion */
+/**
+ * @typedef {object} PromotionFields
+ * @property {string} key
+ * @property {import('./state.js').Entry} source
+ * @property {boolean} [isSecretChosen]  until it is, isSecret follows the input
+ *
+ * @typedef {import('./state.js').Draft & PromotionFields} Promotion
+ */
+
+// By "FROM TO", what the user has typed for each key. It survives Escape and leaving the page.
+const unfinished = new Map()
 
 /**
  * Returns a draft for each source entry that would change the target. It uses the target's spelling
- * of the key. If either side is a secret, the draft is an empty secret.
+ * of the key. The draft is an empty secret if either side is a secret, or if the key is new and
+ * secrets holds its variable name.
  * @returns {Promotion[]}
  */
-function planPromotion(sources, targets, to) {
+function planPromotion(sources, targets, to, secrets) {
   const bySpelling = Map.groupBy(targets, ({key}) => spellingID(key))
   const sourceKeys = new Set(sources.map(({key}) => key))
   const taken = new Set()
@@ -31,11 +43,12 @@ function planPromotion(sources, targets, to) {
     const spellings = bySpelling.get(spellingID(source.key)) ?? []
     const base = spellings.find(({key}) => key === source.key) ??
       spellings.find(({key}) => !sourceKeys.has(key) && !taken.has(key)) ?? null
-    const key = base?.key ?? source.key, draft = getDraft(to, key), common = {key, sourceKey: source.key, base}
+    const key = base?.key ?? source.key, draft = getDraft(to, key), common = {key, source, base}
     taken.add(key)
-    if (draft) return {...common, ...draft} // the user's own edit comes first
-    if (isSealed(source.value) || isSealed(base?.value)) {
-      return {...common, value: '', type: typeOf(isSealed(base?.value) ? base : source), isSecret: true}
+    if (draft) return {...common, ...draft, isSecretChosen: true} // the user's own edit comes first
+    if (isSealed(source.value) || (base ? isSealed(base.value) : secrets.has(variableName(key)))) {
+      const type = typeOf(isSealed(base?.value) ? base : source)
+      return {...common, value: '', type, isSecret: true, isSecretChosen: true}
     }
     return source.value === base?.value && source.type === base.type ? []
       : {...common, value: source.value, type: source.type}
@@ -45,53 +58,71 @@ function planPromotion(sources, targets, to) {
 /** @param {Promotion} promotion */
 const isChange = ({value, type, base, isSecret}) => isSecret ? !!value : value !== base?.value || type !== base.type
 
+/** Reports whether a promotion must remain a secret. @param {Promotion} promotion */
+const isLocked = ({source, base, isSecret}) => isSecret && (isSealed(source.value) || isSealed(base?.value))
+
 /**
- * Renders the field of one promotion, and updates that as the user types.
+ * Renders the field of one promotion, and updates that and typed as the user types.
  * @param {Promotion} promotion
  */
-function promotionField(promotion, to) {
-  const {key, base, isSecret} = promotion, note = h('p.hint', {role: 'status'}), box = h('div.stack'), types = h('span')
+function promotionField(promotion, to, typed) {
+  const {key, source, base, type} = promotion, note = h('p.hint', {role: 'status'}), box = h('div.stack')
   const control = textControl(promotion.value, false, update)
   const input = /** @type {HTMLTextAreaElement} */ (control.input)
   input.ariaLabel = 'Value of ' + key
-  input.toggleAttribute('data-secret', !!isSecret)
-  input.placeholder = !isSecret ? '' : base ? 'Leave empty to keep the current value' : 'Leave empty to skip'
   input.onkeydown = event => { // a stray newline would corrupt a one-line value
     if (!isPlainEnter(event) || control.value.includes('\n')) return
     event.preventDefault()
     if (!event.repeat) input.form.requestSubmit()
   }
+  const secret = h('input', {
+    type: 'checkbox', 'aria-label': 'Secret: ' + key, checked: promotion.isSecret, disabled: isLocked(promotion),
+    onchange() {
+      promotion.isSecretChosen = true
+      if (!secret.checked && !control.value && !isSealed(source.value)) control.value = source.value
+      update()
+    },
+  })
+  const tools = secretTools(box, type === 'string' && generate, key) // a promotion keeps the type
 
-  function update() {
-    promotion.value = control.value
-    const {value, type} = promotion, error = isChange(promotion) ? typeError(promotion) : ''
+  function draw() {
+    const {value, isSecret} = promotion, error = isChange(promotion) ? typeError(promotion) : ''
     input.setCustomValidity(error)
+    input.toggleAttribute('data-secret', !!isSecret)
+    input.placeholder = !isSecret ? '' : base ? 'Leave empty to keep the current value' : 'Leave empty to skip'
+    tools.hidden = !isSecret
     note.classList.toggle('error', !!error)
     fill(note, error || isSecret && value && describeSecret(value))
-    fill(types, base && typeOf(base) !== type ? badge(`${typeName(typeOf(base))} → ${typeName(type)}`, 'warning')
-      : type !== 'string' && badge(typeName(type)))
+  }
+  function update() {
+    const {value} = control, {isSecretChosen} = promotion
+    if (!isSecretChosen) secret.checked = ![source.value, base?.value].includes(value) && looksLikePassword(key, value)
+    typed.set(key, {value, isSecret: secret.checked, isSecretChosen})
+    Object.assign(promotion, typed.get(key))
+    draw()
   }
   function generate(value) {
     control.value = value
+    promotion.isSecretChosen = true
     update()
   }
-  update()
+  draw()
   fill(box, control.element)
   return h('div.promotion',
-    h('div.row', h('span.key', keyName(key)),
-      promotion.sourceKey !== key && h('span.hint', 'from ', mono(promotion.sourceKey)), isSecret && badge('Secret'),
-      types, h('span.grow'),
-      isSecret && secretTools(box, promotion.type === 'string' && generate, key)), // a promotion keeps the type
+    h('div.row', h('span.key', keyName(key)), source.key !== key && h('span.hint', 'from ', mono(source.key)),
+      base && typeOf(base) !== type ? badge(`${typeName(typeOf(base))} → ${typeName(type)}`, 'warning')
+        : type !== 'string' && badge(typeName(type)),
+      h('span.grow'), tools, h('label.inline', secret, 'Secret')),
     box, note,
     h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Missing in ${to}`))
 }
 
 /** Renders the first fields, and a button that shows the next ones. */
-function promotionFields(promotions, to) {
+function promotionFields(promotions, to, typed) {
   const rest = promotions.slice(pageSize)
-  const fields = promotions.slice(0, pageSize).map(promotion => promotionField(promotion, to))
+  const fields = promotions.slice(0, pageSize).map(promotion => promotionField(promotion, to, typed))
   const more = button(`Show more (${count(rest.length, 'setting')} left)`,
-    () => more.replaceWith(...promotionFields(rest, to)))
+    () => more.replaceWith(...promotionFields(rest, to, typed)))
   return rest.length ? [...fields, more] : fields
 }
 
@@ -102,11 +133,18 @@ const keysNote = (tone, text, keys) => keys.length > 0 &&
  * Opens the dialog that promotes keys. It never deletes. onDrafted is called once the drafts exist.
  */
 export async function promote(from, to, keys, onDrafted) {
-  const {route} = state, [all, targets] = await Promise.all([getEntries(from), getEntries(to)])
-  if (route !== state.route) return // the user has navigated away
+  const hasMovedOn = watchUser()
+  const [all, targets, knownSecrets] = await Promise.all([
+    getEntries(from), getEntries(to), secretVariables([to, ...siblingsOf(state.namespaces, to)]),
+  ])
+  if (hasMovedOn()) return
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
   const present = new Set(sources.map(({key}) => key))
-  const promotions = planPromotion(sources, targets, to), title = ['Promote from ', mono(from), ' to ', mono(to)]
+  const direction = `${from} ${to}`, typed = unfinished.get(direction) ?? new Map()
+  unfinished.set(direction, typed)
+  const promotions = planPromotion(sources, targets, to, knownSecrets).map(planned =>
+    ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
+  const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const failed = state.failures.get(from)
   const notes = [
     failed && callout('danger', `${count(failed.length, 'instance')} failed in `, mono(from),
@@ -121,6 +159,10 @@ export async function promote(from, to, keys, onDrafted) {
     })
   }
 
+  function close() {
+    for (const {key} of promotions) typed.delete(key)
+    closeDialog()
+  }
   function keep() {
     if (!form.reportValidity()) return false
     setDrafts(to, promotions.map(promotion => {
@@ -128,12 +170,12 @@ export async function promote(from, to, keys, onDrafted) {
       return [key, isChange(promotion) && {value, type, base, isSecret}]
     }))
     if (promotions.some(isChange)) suggestComment(to, 'Promote from ' + from)
-    closeDialog()
+    close()
     onDrafted()
     return true
   }
   const secrets = sources.filter(({value}) => isSealed(value)).map(({key}) => key)
-  const fields = promotionFields(promotions, to)
+  const fields = promotionFields(promotions, to, typed)
   fields[0].querySelector('textarea').dataset.autofocus = ''
   const form = openDialog({
     title, ns: to, isWide: true,
@@ -145,7 +187,7 @@ export async function promote(from, to, keys, onDrafted) {
         copyCommand(from, to, secrets),
       ],
     ],
-    actions: [cancelButton(), button('Keep as draft', keep), submitButton('Review')],
+    actions: [button('Cancel', close), button('Keep as draft', keep), submitButton('Review')],
     onSubmit() {
       if (!promotions.some(isChange)) return showError('Nothing to promote. Enter or change a value.')
       return keep() && reviewDrafts(to).catch(error => showRejection(to, error))

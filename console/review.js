@@ -8,7 +8,7 @@ import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './
 import {maskedDiff} from './diff.js'
 import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
-import {state, on} from './state.js'
+import {state, on, watchUser} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
 import {ago, count, keyName, mono} from './format.js'
 import {$, h, fill, sleep} from './dom.js'
@@ -29,6 +29,7 @@ import {$, h, fill, sleep} from './dom.js'
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
  * @property {{comment?: string, duration?: string}} [input]  the form's content, updated as the user types
  * @property {string} [idPrefix]       of the correlation ID
+ * @property {Function} [onBack]      returns to the form that the review replaced
  * @property {Function} [onCommit]     called as soon as the write is known to have succeeded
  * @property {Function} [onSaved]      called with the response and the request once the views are current
  * @property {Function} [onConflict]   called after a 412
@@ -84,7 +85,8 @@ export function review(plan) {
   update()
 
   const form = openDialog({
-    title: plan.title, ns, isWide: plan.isWide ?? rows.length > 0, onSubmit: submit, actions: [cancelButton(), save],
+    title: plan.title, ns, isWide: plan.isWide ?? rows.length > 0, onSubmit: submit,
+    actions: [cancelButton(), plan.onBack && button('Back', plan.onBack), save],
     body: [
       plan.notes,
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
@@ -190,8 +192,8 @@ async function commit(ns, request, idPrefix = 'console-', report) {
  */
 export async function reviewBatch(ns, plan, previous = null) {
   plan.input ??= {}
-  const {route} = state, preview = await previewBatch(ns, plan.request)
-  if (route !== state.route) return // the user has navigated away
+  const hasMovedOn = watchUser(), preview = await previewBatch(ns, plan.request)
+  if (hasMovedOn()) return
   const rows = preview.rows.map(row => plan.mapRow?.(row) ?? row), notes = [plan.notes, preview.notes]
   if (!rows.length) {
     const summary = h('p', preview.hasLeft ? 'Nothing to undo.' : 'No changes to save.')

@@ -11,6 +11,8 @@ export const recipientsLast = (a, b) => Number(a.key === recipientsKey) - Number
 /** Reports whether a value is an encrypted secret. */
 export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 
+const unarmor = secret => atob(secret.replace(/-----[A-Z ]+-----|\s/g, ''))
+
 /**
  * Returns the label of a secret, or null if the value has none. It is not verified. secret.go
  * documents the format.
@@ -18,13 +20,19 @@ export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(v
 export function readLabel(value) {
   if (!isSealed(value)) return null
   try {
-    const [header] = atob(value.replace(/-----[A-Z ]+-----|\s/g, '')).split('\n--- ', 1)
+    const [header] = unarmor(value).split('\n--- ', 1)
     const [, ns, type, rest, body] = /^-> confman-label (\S+) (\S+)(.*)\n((?:[\w+/]*\n)+)/m.exec(header + '\n')
     return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1], fingerprints: atob(body).match(/.{16}/gs)}
   } catch {
     return null
   }
 }
+
+/**
+ * Reports whether the plaintext of a secret is empty. Its header is then followed only by a nonce
+ * and a tag, of 16 bytes each.
+ */
+export const isEmptySecret = secret => !!readLabel(secret) && /\n--- \S+\n.{32}$/s.test(unarmor(secret))
 
 /** Returns the type of an entry. That of a secret is the type of its plaintext. */
 export const typeOf = entry => readLabel(entry.value)?.type ?? entry.type

@@ -41,10 +41,10 @@ export async function settingView(route, signal) {
     const isCurrent = form && form.draft === draft && (draft || form.base?.revision === entry?.revision)
     if (!isCurrent) {
       const hadFocus = editorBox.contains(document.activeElement)
-      const isKnownSecret = !!related?.secret || !!related?.wasSecret
+      const isKnownSecret = !!related?.secret || !!related?.ownSecret
       // Secret stays on in an empty editor, because the user may be about to paste one.
       const prefersSecret = form ? form.isSecret && (!form.draft || isKnownSecret) : isKnownSecret
-      const newType = related?.model ? typeOf(related.model) : 'string'
+      const model = related?.ownSecret ?? related?.model, newType = model ? typeOf(model) : 'string'
       form = editor({ns, key, entry, rules, prefersSecret, newType, closeHref: pageHref(route), signal})
       editorBox.replaceChildren(form.element)
       if (hadFocus) query('[data-autofocus]', editorBox).focus({preventScroll: true})
@@ -104,13 +104,13 @@ export async function settingView(route, signal) {
 
 /**
  * Finds the entries that matter when a key is created. In its own namespace:
- *   twin    is another spelling, as server/port is of server.port
- *   parent  is an ancestor that has a value
- *   child   is a descendant
- * wasSecret tells whether the key was a secret when it was deleted. In the nearest other
- * environment that has one:
- *   secret  is the same setting, as a secret
- *   model   is the same setting, and passes on its type
+ *   twin       is another spelling, as server/port is of server.port
+ *   parent     is an ancestor that has a value
+ *   child      is a descendant
+ *   ownSecret  is a secret with the same variable name, or the one that was deleted from this key
+ * In the nearest other environment that has one:
+ *   secret     is the same setting, as a secret
+ *   model      is the same setting, and passes on its type
  */
 async function findRelated(ns, key, signal) {
   const options = {signal, quiet: true}, variable = variableName(key)
@@ -124,11 +124,13 @@ async function findRelated(ns, key, signal) {
   const isSpelling = entry => spellingID(entry.key) === spellingID(key)
   const counterparts = others.flatMap(entries =>
     entries.find(entry => entry.key === key) ?? entries.find(isSpelling) ?? [])
+  const namesakes = own.filter(entry => variableName(entry.key) === variable)
+  const deleted = {value: log?.body?.items.find(isConfigEvent)?.oldValue, type: 'string'}
   return {
     twin: own.find(entry => entry.key !== key && isSpelling(entry)),
     parent: own.find(entry => ancestors.includes(entry.key)),
     child: below?.body?.items[0],
-    wasSecret: isSealed(log?.body?.items.find(isConfigEvent)?.oldValue),
+    ownSecret: [...namesakes, deleted].find(({value}) => isSealed(value)),
     secret: counterparts.find(({value}) => isSealed(value)),
     model: counterparts.find(({value, type}) => type !== 'json' || value !== 'null'),
   }

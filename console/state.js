@@ -78,6 +78,18 @@ export function on(names, listener, signal) {
   for (const name of names.split(' ')) bus.addEventListener(name, handle, {signal})
 }
 
+let userChanges = 0
+on('route drafts', () => userChanges++)
+
+/**
+ * Returns a function that reports whether the user has since navigated or edited something. A
+ * dialog that was still loading by then would show outdated input, and take the focus.
+ */
+export function watchUser() {
+  const start = userChanges
+  return () => userChanges !== start
+}
+
 /** Returns the API key's grants, highest first. An older node reports only the highest. */
 const grants = () => state.me.grants || (state.me.role ? [state.me] : [])
 const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
