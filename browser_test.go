@@ -576,7 +576,7 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 		json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/pay-server", `{"role":"reader","namespaces":["pay-*"],"reads":["common"]}`).body, &issued)
 		for i, state := range []string{stateRunning, stateWaiting, stateFailed} {
 			report := programReport{ID: state, Name: fmt.Sprint("node@pay-", i), State: state, Revision: n.get(t, to, "debug").Revision}
-			report.Reason = map[string]string{stateFailed: "the probe returned status 503", stateWaiting: "waiting for node@pay-2"}[state]
+			report.Reason = map[string]string{stateFailed: strings.Repeat("the probe returned status 503. ", 20), stateWaiting: "waiting for node@pay-2"}[state]
 			keepReporting(t, n, issued.Key, to, report)
 		}
 	}
@@ -588,6 +588,8 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 		p.visit(view)
 		check(view)
 	}
+	p.visit("#/-/applications/" + to) // a long reason leaves room for the other columns
+	p.waitFor(`document.querySelector('tbody a[href*=compare]')?.getClientRects().length === 1`)
 	p.visit("#/-/sharing/" + to)
 	p.waitText("pay-server", "#readers")
 	check("sharing")
