@@ -10,6 +10,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -85,6 +86,19 @@ func newDocumentGate() documentGate {
 	return documentGate{semaphore.NewWeighted(1), semaphore.NewWeighted(maxDocumentBytes * 3 / 2)}
 }
 
+// takeTurn waits for the turn. end may be called more than once.
+func (g documentGate) takeTurn(ctx context.Context) (end func(), err error) {
+	if g.turn.Acquire(ctx, 1) != nil {
+		return nil, errDocumentsBusy
+	}
+	// By default, garbage may double the heap, and the largest documents need 250 MB of it.
+	gcPercent := debug.SetGCPercent(40)
+	return sync.OnceFunc(func() {
+		debug.SetGCPercent(gcPercent)
+		g.turn.Release(1)
+	}), nil
+}
+
 // smallDocument is what a request may parse or render without a turn: about 10 MB of memory.
 var smallDocument = renderLimit{nodes: 25_000, bytes: 1 << 20}
 
@@ -100,11 +114,8 @@ func (c *request) admitBody() (release func(), err error) {
 	}
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
-	if c.s.documents.turn.Acquire(ctx, 1) != nil {
-		return nil, errDocumentsBusy
-	}
-	c.beforeSend = sync.OnceFunc(func() { c.s.documents.turn.Release(1) })
-	return c.beforeSend, nil
+	c.beforeSend, err = c.s.documents.takeTurn(ctx)
+	return c.beforeSend, err
 }
 
 // sendRendered responds with the requested namespace as a file. If that turns out to be large, it
@@ -138,10 +149,10 @@ func (s *server) sendRendered(c *request, format fileFormat, render func(map[str
 		return errDocumentsBusy
 	}
 	defer func() { s.documents.unsent.Release(reserved) }()
-	if s.documents.turn.Acquire(ctx, 1) != nil {
-		return errDocumentsBusy
+	endTurn, err := s.documents.takeTurn(ctx)
+	if err != nil {
+		return err
 	}
-	endTurn := sync.OnceFunc(func() { s.documents.turn.Release(1) })
 	defer endTurn()
 	b, err := attempt(maxEnvFileSize, renderLimit{maxDocumentNodes, maxDocumentBytes})
 	endTurn()
