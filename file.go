@@ -22,7 +22,6 @@ type fileOptions struct {
 	mode    fs.FileMode // of a new file; 0 means 0600
 	private bool        // take nothing from what is at the path now, not even a symbolic link
 	ext     string      // the extension of the staged file, for a tool that goes by it
-	noSync  bool        // the file is expendable, so a power failure may lose or damage it
 }
 
 // replace atomically and durably replaces a file with what write produces. If write fails, the
@@ -61,13 +60,11 @@ type stagedFile struct {
 	path string   // the file to replace
 	tmp  string   // the hidden file
 	lock *os.File // nil if the system has no locks
-
-	noSync bool // see fileOptions
 }
 
 // stageFile is the first half of replace. The caller must discard the result, also after commit.
 func stageFile(name string, opts fileOptions, write func(*os.File) error) (*stagedFile, error) {
-	f := &stagedFile{name: name, path: name, noSync: opts.noSync}
+	f := &stagedFile{name: name, path: name}
 	var old fs.FileInfo
 	if !opts.private {
 		var err error
@@ -93,10 +90,7 @@ func stageFile(name string, opts fileOptions, write func(*os.File) error) (*stag
 	if pathErr, ok := err.(*fs.PathError); ok && pathErr.Path == f.tmp {
 		err = f.wrap(err)
 	}
-	if err == nil && !f.noSync {
-		err = f.wrap(out.Sync())
-	}
-	if err = cmp.Or(err, f.wrap(out.Close())); err != nil {
+	if err = cmp.Or(err, f.wrap(out.Sync()), f.wrap(out.Close())); err != nil {
 		f.discard()
 		return nil, err
 	}
@@ -128,9 +122,6 @@ func (f *stagedFile) create(ext string) (*os.File, error) {
 func (f *stagedFile) commit() error {
 	if err := os.Rename(f.tmp, f.path); err != nil { // fails for a bind mount, as in containers
 		return f.wrap(err)
-	}
-	if f.noSync {
-		return nil
 	}
 	err := syncDir(filepath.Dir(f.path))
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {

@@ -247,8 +247,7 @@ func (u *usageLog) load(dir string, log *slog.Logger) {
 // saveEvery saves the summary in dir at an interval, and once more when ctx is done. A failure
 // is only logged, and so it always returns nil.
 //
-// Requests wait for u.mu, so it is held only to copy the summary. The file is not synced, because
-// that would compete with the syncs of the Raft log, and load tolerates any damage.
+// Requests wait for u.mu, so it is held only to copy the summary.
 func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir string, log *slog.Logger) error {
 	for running, failed := true, false; running; {
 		running = sleepContext(ctx, interval)
@@ -261,7 +260,7 @@ func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir st
 		}
 		data, err := json.Marshal(u.summary(usageQuery{reads: true, keys: true}), replaceInvalidUTF8)
 		if err == nil {
-			err = fileOptions{private: true, noSync: true}.replace(filepath.Join(dir, usageFile), writeBytes(data))
+			err = writeFileSync(filepath.Join(dir, usageFile), data)
 		}
 		if failed = err != nil; failed {
 			log.Warn("cannot save the summary of reads", "error", err)

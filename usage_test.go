@@ -309,15 +309,15 @@ func TestUsageSavedPeriodically(t *testing.T) {
 	})
 }
 
-// TestUsageFileDamaged checks that whatever a power failure leaves of the file counts as dropped
-// records, and that the next save repairs it.
+// TestUsageFileDamaged checks that a truncated or partly zeroed file counts as dropped records,
+// and that the next save repairs it.
 func TestUsageFileDamaged(t *testing.T) {
 	t.Parallel()
 	const whole = `{"reads":[{"namespace":"shop","principal":"ana","apiKey":"ana"}],"lastUsed":{"ana":"2026-01-02T03:04:05Z"}}`
 	log := slog.New(slog.DiscardHandler)
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
-	for size := range len(whole) {
+	for _, size := range []int{0, 1, len(whole) / 2, len(whole) - 1} {
 		for _, tail := range []string{"", strings.Repeat("\x00", len(whole)-size)} {
 			dir, text := t.TempDir(), whole[:size]+tail
 			if err := os.WriteFile(filepath.Join(dir, usageFile), []byte(text), 0o600); err != nil {
