@@ -473,9 +473,9 @@ func (c *request) checkPastAllowed() error {
 var traceparent = regexp.MustCompile(`^[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(?:-.*)?$`)
 
 // correlationID returns the request's X-Correlation-Id, or else its trace and span IDs, or else a
-// random ID.
+// random ID. The ID is stored in the audit log, so one that is a credential is ignored.
 func correlationID(r *http.Request) string {
-	if given := r.Header["X-Correlation-Id"]; len(given) == 1 && isID(given[0], 128) {
+	if given := r.Header["X-Correlation-Id"]; len(given) == 1 && isID(given[0], 128) && !hasCredential(given[0]) {
 		return given[0]
 	}
 	ids := traceparent.FindStringSubmatch(r.Header.Get("Traceparent"))

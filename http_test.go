@@ -180,6 +180,9 @@ func TestErrorsHideCredentials(t *testing.T) {
 			rec, r := httptest.NewRecorder(), httptest.NewRequest(tt.method, fmt.Sprintf(tt.target, secret), nil)
 			r.Header.Set("X-API-Key", configured)
 			r.Header.Set("Accept", "text/html")
+			if secret != configured {
+				r.Header.Set("X-Correlation-Id", secret)
+			}
 			s.ServeHTTP(rec, r)
 			if body := rec.Body.String(); rec.Code != tt.status || strings.Contains(body, secret) || !strings.Contains(body, "hidden") {
 				t.Errorf("%s %s: got %d %s, want %d with the credential hidden", tt.method, r.URL, rec.Code, body, tt.status)
