@@ -533,10 +533,10 @@ func (c *config) validateAPIKeys() error {
 // starts with the invalid field.
 func (n nodeConfig) validate(others []nodeConfig) error {
 	if !validNodeID.MatchString(n.Id) {
-		return fmt.Errorf("Id: %q must match %s", n.Id, validNodeID)
+		return fmt.Errorf("%s: %q must match %s", "Id", n.Id, validNodeID)
 	}
 	if err := validateHost(n.Address); err != nil {
-		return fmt.Errorf("Address: %w", err)
+		return fmt.Errorf("%s: %w", "Address", err)
 	}
 	if err := n.validatePort("ApiPort", n.ApiPort, others); err != nil {
 		return err
@@ -549,7 +549,7 @@ func (n nodeConfig) validate(others []nodeConfig) error {
 	}
 	for _, o := range others {
 		if strings.EqualFold(o.Id, n.Id) { // IDs name directories, and some file systems ignore case
-			return fmt.Errorf("Id: duplicate of node %s", o.Id)
+			return fmt.Errorf("%s: duplicate of node %s", "Id", o.Id)
 		}
 	}
 	return nil
