@@ -383,12 +383,6 @@ func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts [
 		if err != nil && !noNamespace {
 			return nil, err
 		}
-		for i, p := range programs {
-			// Unlike a job, an object that restarts nothing still has to be written, which can fail.
-			if p.isSyncedObject() && p.State == stateNextStart && p.Seen < rel.revision {
-				programs[i].State = stateStarting
-			}
-		}
 		r := newRollout(programs, rel.before, rel.revision)
 		r.unreadNodes = unread
 		rollouts = append(rollouts, r)
@@ -417,8 +411,10 @@ type rollout struct {
 func newRollout(programs, before []runningProgram, revision uint64) (r rollout) {
 	for _, p := range programs {
 		failedLater := p.State == stateFailed && p.Revision >= revision
+		// Unlike a job, an object that restarts nothing still has to be written, which can fail.
+		isUnwritten := p.isSyncedObject() && p.Seen < revision
 		switch {
-		case p.State == stateNextStart:
+		case p.State == stateNextStart && !isUnwritten:
 			r.deferred = append(r.deferred, p)
 		case p.Seen < revision:
 			r.pending = append(r.pending, p)
