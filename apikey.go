@@ -766,7 +766,7 @@ func (a *authenticator) checkAdminRemains(c *request, name string) error {
 		}
 		isOwn := slices.ContainsFunc(c.caller.keys, func(own *ringKey) bool { return own.usageID() == name })
 		if isOwn && !c.opts.force {
-			return errConflict.errorf("API key %s is the one you are using; add ?force to change it anyway", name)
+			return errConflict.errorf("API key %s is the one you are using; change it with another admin's API key, or over HTTP with ?force", name)
 		}
 		losesAdmin = losesAdmin || k.isFullAdmin()
 	}
