@@ -576,7 +576,8 @@ func (s *search) matches(text, prefix, key string) bool {
 		if strings.Contains(text, word) {
 			continue
 		}
-		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), settingID(word)) &&
+		id := settingID(strings.ReplaceAll(word, "__", "/")) // as with -env dotnet
+		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), id) &&
 			!strings.Contains(prefix+strings.ToLower(envName(key)), word) {
 			return false
 		}

@@ -1092,7 +1092,7 @@ func TestConsoleSpellings(t *testing.T) {
 
 	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
 		p.visit(view)
-		for _, filter := range [][2]string{{"server.port", "server/port"}, {"SSL_ON", "server/ssl/on"}, {"Server:Port 80", "server/port"}} {
+		for _, filter := range [][2]string{{"server.port", "server/port"}, {"SSL_ON", "server/ssl/on"}, {"Server__Port", "server/port"}, {"Ssl:On", "server/ssl/on"}, {"Server:Port 80", "server/port"}} {
 			p.fill("Filter by key or value", filter[0])
 			p.waitKeys(filter[1])
 		}

@@ -123,6 +123,6 @@ export const spellingID = key => key.toUpperCase().replace(/[/.:-]/g, '_')
  * Reports whether a lowercase word is part of any spelling of a key, as the server's search does.
  */
 export function isSpelledIn(key, word) {
-  const withSlashes = text => text.replace(/[.:]/g, '/')
+  const withSlashes = text => text.replace(/[.:]|__/g, '/')
   return withSlashes(key.toLowerCase()).includes(withSlashes(word)) || variableName(key).toLowerCase().includes(word)
 }
