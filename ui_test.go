@@ -1216,6 +1216,7 @@ func TestConsolePromotion(t *testing.T) {
 	p.click("Select all")
 	p.click("Promote…")
 	p.waitText("Now in "+to+": 80", "#dialog")
+	p.waitFor(`!$('dialog').innerText.includes('left unchanged')`) // server.port changes server/port
 	p.fill("Value of API_URL", "https://live")
 	p.fill("Value of retries", "many")
 	p.waitText("Not a valid number")

@@ -139,11 +139,11 @@ export async function promote(from, to, keys, onDrafted) {
   ])
   if (hasMovedOn()) return
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
-  const present = new Set(sources.map(({key}) => key))
   const direction = `${from} ${to}`, typed = unfinished.get(direction) ?? new Map()
   unfinished.set(direction, typed)
   const promotions = planPromotion(sources, targets, to, knownSecrets).map(planned =>
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
+  const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const failed = state.failures.get(from)
   const notes = [
