@@ -347,6 +347,13 @@ const (
 	codeSecretsKept       stableCode = "secrets-kept"       // an import did not replace or delete these secrets
 	codeSecretsCopied     stableCode = "secrets-copied"     // these secrets keep the recipients of their source
 	codeOverrideIgnored   stableCode = "override-ignored"   // a copy did not use the overrides of these keys
+
+	codeAccessGained      stableCode = "access-gained"      // someone who is not a recipient can decrypt these secrets
+	codeAccessLost        stableCode = "access-lost"        // a recipient cannot decrypt these secrets
+	codeUnlabelled        stableCode = "unlabelled"         // nothing shows who can decrypt these secrets
+	codePlaintextSkipped  stableCode = "plaintext-skipped"  // a rollback did not make these secrets plaintext
+	codeLastRuleRemoved   stableCode = "last-rule-removed"  // without these rules, an old AGE_RECIPIENTS applies
+	codeAlwaysUnprotected stableCode = "always-unprotected" // the rule for * is the only one
 )
 
 // Codes of problems.
@@ -497,7 +504,11 @@ func commonPrefix(a, b string) string {
 
 // withoutStrings returns the elements of list that are not in exclude.
 func withoutStrings(list, exclude []string) []string {
-	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return slices.Contains(exclude, s) })
+	excluded := make(map[string]bool, len(exclude))
+	for _, s := range exclude {
+		excluded[s] = true
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return excluded[s] })
 }
 
 // isID reports whether s consists of 1 to maxLen ASCII letters, digits, dots, underscores and
@@ -558,6 +569,11 @@ func (e *responseExtras) addNote(code stableCode, keys []string, text string) {
 		e.Notes = append(e.Notes, text)
 		e.Coded = append(e.Coded, codedNote{code, keys, text})
 	}
+}
+
+// addNotes adds the notes of other.
+func (e *responseExtras) addNotes(other responseExtras) {
+	e.Notes, e.Coded = append(e.Notes, other.Notes...), append(e.Coded, other.Coded...)
 }
 
 // A grant is a role in a set of namespaces.

@@ -275,6 +275,8 @@ func restoreBackup(cfg *config, stdout io.Writer) error {
 		return err
 	}
 
+	fmt.Fprintln(os.Stderr, `confman: API keys that were revoked and sharing rules that were removed after this backup are valid again; `+
+		`once the node is ready, review "confman key" and "confman share", and repeat each "confman key rm" and "confman unshare"`)
 	next := "Start this node."
 	if len(cfg.Cluster.Nodes) > 1 {
 		next = "Start this node alone and wait until it is ready. Then start the other nodes with empty data directories."

@@ -715,7 +715,7 @@ func rejectList(arg string) error {
 // rejectPast rejects NAMESPACE@TIME as the target of a write.
 func rejectPast(arg string) error {
 	if strings.Contains(arg, "@") && !strings.Contains(arg, "=") {
-		return fmt.Errorf(`%s is read-only; run "confman undo %[1]s" to restore it`, arg)
+		return fmt.Errorf(`%s is read-only; run "confman undo %s" to restore it`, arg, shellQuote(arg))
 	}
 	return nil
 }

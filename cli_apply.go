@@ -296,11 +296,11 @@ func readNamespaceFiles(paths []string, allFormats bool) (files []namespaceFile,
 		}
 		if found == nil && allFormats {
 			return nil, fmt.Errorf(`%s has no files to apply; create one with "confman export NAMESPACE -hide -o %s"`,
-				path, filepath.Join(path, "NAMESPACE.yaml"))
+				path, shellQuote(filepath.Join(path, "NAMESPACE.yaml")))
 		}
 		if found == nil {
 			return nil, fmt.Errorf(`%s has no .env files; create one with "confman get NAMESPACE -hide -o %s"`,
-				path, filepath.Join(path, "NAMESPACE.env"))
+				path, shellQuote(filepath.Join(path, "NAMESPACE.env")))
 		}
 		names = append(names, found...)
 	}

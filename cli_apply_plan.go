@@ -169,8 +169,8 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 			isDisplaced = isDisplaced || isValue
 		}
 		if isDisplaced {
-			return fmt.Errorf(`%s has a value above or below the secret %s; write %s there, or run "confman rm %s %[2]s"`,
-				f.name, key, redactedValue, f.ns)
+			return fmt.Errorf(`%s has a value above or below the secret %s; write %s there, or run "confman rm %s %s"`,
+				f.name, key, redactedValue, f.ns, shellQuote(key))
 		}
 	}
 	return nil
@@ -198,8 +198,8 @@ func (p *plan) resolveSecrets() error {
 		}
 	}
 	if overwritten != nil {
-		return fmt.Errorf(`%s: a file cannot set secrets: %s; write %s for %s and run "confman set %s -secret %[4]s"`,
-			p.name, strings.Join(overwritten, ", "), redactedValue, overwritten[0], p.ns)
+		return fmt.Errorf(`%s: a file cannot set secrets: %s; write %s for %s and run "confman set %s -secret %s"`,
+			p.name, strings.Join(overwritten, ", "), redactedValue, overwritten[0], p.ns, shellQuote(overwritten[0]))
 	}
 	return nil
 }
@@ -224,7 +224,6 @@ func (p *plan) resolveRecipients() {
 // resolveOmitted deletes the keys that the file omits, and names those that it keeps instead.
 func (p *plan) resolveOmitted(keys keySet) {
 	var secrets, shadowed, rules []string
-	hasRules := p.ns == namesNamespace && slices.ContainsFunc(slices.Collect(maps.Keys(p.existing)), isSharingRule)
 	for _, key := range slices.Sorted(maps.Keys(p.existing)) {
 		if _, isListed := p.desired[key]; isListed {
 			continue
@@ -235,18 +234,18 @@ func (p *plan) resolveOmitted(keys keySet) {
 		switch {
 		case isEncrypted(p.existing[key].Value):
 			secrets = append(secrets, key)
-		case hasRules && decidesRecipients(key):
+		case p.ns == namesNamespace && decidesRecipients(key):
 			rules = append(rules, key)
 		case p.format == formatEnv && visible != key && (isVisibleListed || isEncrypted(p.existing[visible].Value)):
 			shadowed = append(shadowed, key)
-			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %[1]s"`, key, visible, p.ns)
+			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %s"`, key, visible, p.ns, shellQuote(key))
 		default:
 			p.deleted = append(p.deleted, key)
 		}
 	}
 	if secrets != nil {
 		p.notef(`secrets that are not listed are kept: %s; list each as %s, or run "confman rm %s %s"`,
-			strings.Join(secrets, ", "), redactedValue, p.ns, secrets[0])
+			strings.Join(secrets, ", "), redactedValue, p.ns, shellQuote(secrets[0]))
 	}
 	if rules != nil {
 		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
@@ -281,7 +280,7 @@ func (p plan) warnPlaintextPasswords() {
 	}
 	if names != nil {
 		warnf(`%s seems to contain passwords: %s; run "confman set %s -secret %s" and write %s in its place`,
-			p.name, strings.Join(names, ", "), p.ns, names[0], redactedValue)
+			p.name, strings.Join(names, ", "), p.ns, shellQuote(names[0]), redactedValue)
 	}
 }
 
@@ -291,7 +290,7 @@ func (p plan) checkSecrets() error {
 		return nil
 	}
 	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s"`,
-		p.ns, strings.Join(p.missingSecrets, ", "), p.missingSecrets[0])
+		p.ns, strings.Join(p.missingSecrets, ", "), shellQuote(p.missingSecrets[0]))
 }
 
 // checkTruncation returns an error if the file looks truncated, in which case the keys that it

@@ -101,7 +101,8 @@ func (c *getCmd) get(ctx context.Context, args []string) error {
 	}
 	format, hasFormat := formatOfPath(c.outFile)
 	if hasFormat && format != formatEnv && len(args) == 1 && !c.asMap && !c.json {
-		warnf(`%s now holds NAME=VALUE lines; for %s, run "confman export %s -o %[1]s"`, c.outFile, format, args[0])
+		warnf(`%s now holds NAME=VALUE lines; for %s, run "confman export %s -o %s"`,
+			c.outFile, format, shellQuote(args[0]), shellQuote(c.outFile))
 	}
 	return nil
 }

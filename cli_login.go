@@ -170,7 +170,7 @@ func (c *loginCmd) offerSSO(ctx context.Context) (verifier string) {
 		return ""
 	}
 	if !containsAddress(c.urls, providers.URL) { // redeemCode would reject the code
-		fmt.Fprintf(safeStderr, "To sign in with SSO, run: confman login %s\n\n", providers.URL)
+		fmt.Fprintf(safeStderr, "To sign in with SSO, run: confman login %s\n\n", shellQuote(providers.URL))
 		return ""
 	}
 
@@ -191,7 +191,7 @@ func (c *loginCmd) redeemCode(ctx context.Context, urls []string, code, verifier
 		return "", errors.New("the code is truncated; copy all of it")
 	}
 	if !containsAddress(urls, issuedBy) {
-		return "", fmt.Errorf(`this code is for %s, not %s; run "confman login %[1]s"`, issuedBy, urls[0])
+		return "", fmt.Errorf(`this code is for %s, not %s; run "confman login %s"`, issuedBy, urls[0], shellQuote(issuedBy))
 	}
 	issued, err := c.redeemLoginCode(ctx, code, verifier)
 	if err != nil {

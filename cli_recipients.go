@@ -61,40 +61,50 @@ func (h listHistory) isRedacted() bool {
 	return slices.ContainsFunc(h, func(e event) bool { return e.Redacted.Revision != 0 })
 }
 
-// publicKeysIn returns the public keys in a value of the audit log. A redacted value has none.
-func publicKeysIn(value *string) []string {
-	if value == nil || *value == redactionPlaceholder {
-		return nil
-	}
-	return splitRecipients(*value)
-}
-
 // publicKeys returns every public key that the lists have ever held.
 func (h listHistory) publicKeys() (keys []string) {
 	for _, e := range h {
-		keys = uniqueStrings(keys, publicKeysIn(e.NewValue), publicKeysIn(e.OldValue))
+		keys = append(append(keys, publicKeysIn(e.NewValue)...), publicKeysIn(e.OldValue)...)
 	}
-	return keys
+	return uniqueStrings(keys)
 }
 
 // of returns the changes to one list.
 func (h listHistory) of(name string) listHistory {
-	return slices.DeleteFunc(slices.Clone(h), func(e event) bool { return e.Key != name })
+	return h.where(func(key string) bool { return key == name })
 }
 
-// addition returns the change that last added a public key, or a zero event if it was trimmed or
-// redacted. The last author of a list is no substitute: every edit carries over what others added.
-func (h listHistory) addition(key string) event {
-	for _, e := range h {
+// ofOwner returns the changes to a name, and to the sharing rules for it.
+func (h listHistory) ofOwner(name string) listHistory {
+	return h.where(func(key string) bool { return ownerName(key) == name })
+}
+
+func (h listHistory) where(selected func(key string) bool) (events listHistory) {
+	for i := range h {
+		if selected(h[i].Key) {
+			events = append(events, h[i])
+		}
+	}
+	return events
+}
+
+// additions returns, by public key, the change that last added it. It omits those that were trimmed
+// or redacted. The last author of a list is no substitute: every edit carries over what others added.
+func (h listHistory) additions() map[string]*event {
+	added := map[string]*event{}
+	for i, e := range h {
 		if e.Redacted.Revision != 0 {
 			break
 		}
-		if slices.Contains(publicKeysIn(e.NewValue), key) && !slices.Contains(publicKeysIn(e.OldValue), key) {
-			return e
+		for _, key := range withoutStrings(publicKeysIn(e.NewValue), publicKeysIn(e.OldValue)) {
+			added[key] = cmp.Or(added[key], &h[i])
 		}
 	}
-	return event{}
+	return added
 }
+
+// addition returns the change that last added a public key, or a zero event.
+func (h listHistory) addition(key string) event { return *cmp.Or(h.additions()[key], &event{}) }
 
 // A roster identifies the user and the owners of public keys, including those who were removed.
 type roster struct {
@@ -102,6 +112,10 @@ type roster struct {
 	own   []string // the user's public keys
 	book  addressBook
 	names listHistory // of confman.names
+
+	owners       map[string]string         // book.names()
+	formerOwners map[string]string         // the last name that each public key lost
+	known        map[keyFingerprint]string // every public key of the above
 }
 
 func (c *cli) loadRoster(ctx context.Context) (r roster, err error) {
@@ -112,8 +126,21 @@ func (c *cli) loadRoster(ctx context.Context) (r roster, err error) {
 	if r.book, err = c.loadAddressBook(ctx); err != nil {
 		return r, err
 	}
-	r.names, err = c.loadListHistory(ctx, namesNamespace, "")
-	return r, err
+	if r.names, err = c.loadListHistory(ctx, namesNamespace, ""); err != nil {
+		return r, err
+	}
+	r.owners, r.formerOwners, r.known = r.book.names(), map[string]string{}, map[keyFingerprint]string{}
+	for _, e := range r.names {
+		for _, key := range publicKeysIn(e.OldValue) {
+			if name := ownerName(e.Key); r.formerOwners[key] == "" && isPersonalName(name) {
+				r.formerOwners[key] = name
+			}
+		}
+	}
+	for _, key := range slices.Concat(r.own, r.book.allPublicKeys(), r.names.publicKeys()) {
+		r.known[fingerprintOf(key)] = key
+	}
+	return r, nil
 }
 
 // isUser reports whether the user is the given actor of the audit log.
@@ -130,16 +157,7 @@ func (r roster) describe(key string) string {
 	if slices.Contains(r.own, key) {
 		return "you"
 	}
-	name := r.book.nameOf(key)
-	for _, e := range r.names {
-		if name == "" && isPersonalName(e.Key) && slices.Contains(publicKeysIn(e.OldValue), key) {
-			name = e.Key
-		}
-	}
-	if name == "" {
-		return abbreviateKey(key)
-	}
-	return fmt.Sprintf("%s (%s)", name, abbreviateKey(key))
+	return access{Name: cmp.Or(r.owners[key], r.formerOwners[key]), Abbreviation: abbreviateKey(key)}.String()
 }
 
 func (r roster) describeAll(keys []string) string {
@@ -154,13 +172,13 @@ func (r roster) describeAll(keys []string) string {
 // confman.names and of a recipient list.
 func (r roster) describeFingerprints(fingerprints []keyFingerprint, list listHistory) string {
 	byFingerprint := map[keyFingerprint]string{}
-	for _, key := range slices.Concat(r.own, r.book.allPublicKeys(), r.names.publicKeys(), list.publicKeys()) {
+	for _, key := range list.publicKeys() {
 		byFingerprint[fingerprintOf(key)] = key
 	}
 	var names []string
 	for _, f := range fingerprints {
 		name := fmt.Sprintf("an unknown public key (fingerprint %x)", f[:4])
-		if key, ok := byFingerprint[f]; ok {
+		if key := cmp.Or(r.known[f], byFingerprint[f]); key != "" {
 			name = r.describe(key)
 		}
 		names = append(names, name)
@@ -188,28 +206,25 @@ func (r roster) originIn(name, key string) origin {
 }
 
 // originOf returns the origin of a recipient of ns. list is the history of its AGE_RECIPIENTS.
-func (r roster) originOf(key, ns string, list listHistory) origin {
-	isListed := len(list) > 0 && slices.Contains(publicKeysIn(list[0].NewValue), key)
-	if !isListed && slices.Contains(r.book.publicKeys(alwaysRecipient), key) {
-		return r.originIn(alwaysRecipient, key)
+func (r roster) originOf(key, ns string, list listHistory) origin { return r.originsOf(ns, list)(key) }
+
+// originsOf is originOf for many public keys.
+func (r roster) originsOf(ns string, list listHistory) func(key string) origin {
+	isListed, additions := map[string]bool{}, list.additions()
+	if len(list) > 0 {
+		for _, key := range publicKeysIn(list[0].NewValue) {
+			isListed[key] = true
+		}
 	}
-	if !isListed {
+	return func(key string) origin {
+		switch {
+		case isListed[key]:
+			return origin{ns, *cmp.Or(additions[key], &event{})}
+		case slices.Contains(r.book.publicKeys(alwaysRecipient), key):
+			return r.originIn(alwaysRecipient, key)
+		}
 		return origin{list: ns}
 	}
-	return origin{ns, list.addition(key)}
-}
-
-// A grouping collects the names of secrets under what there is to report about them.
-type grouping map[string][]string
-
-func (g grouping) add(text, name string) { g[text] = append(g[text], name) }
-
-// lines returns one line per text, formatted from the text and its names.
-func (g grouping) lines(format string) (lines []string) {
-	for _, text := range slices.Sorted(maps.Keys(g)) {
-		lines = append(lines, fmt.Sprintf(format, text, truncate(strings.Join(slices.Sorted(slices.Values(g[text])), ", "), 500)))
-	}
-	return lines
 }
 
 // warnNewRecipients names the recipients of new values that the labels of the previous secrets
@@ -228,10 +243,7 @@ func (c *cli) warnNewRecipients(ctx context.Context, keys []string, listNS strin
 	if err != nil {
 		return err
 	}
-	origins := map[string]origin{}
-	for _, key := range keys {
-		origins[key] = r.originOf(key, listNS, list)
-	}
+	originOf := r.originsOf(listNS, list)
 
 	gains := grouping{}
 	for name, e := range previous {
@@ -239,7 +251,7 @@ func (c *cli) warnNewRecipients(ctx context.Context, keys []string, listNS strin
 		// Another writer may have planted the previous secret, with a label that lists their key.
 		isTrusted := l.ns == e.Namespace && r.isUser(e.UpdatedBy) && canDecrypt(e.Value)
 		for _, key := range keys {
-			if o := origins[key]; !l.has(key) || !isTrusted && !r.isUser(o.addition.Actor) {
+			if o := originOf(key); !l.has(key) || !isTrusted && !r.isUser(o.addition.Actor) {
 				gains.add(fmt.Sprintf("%s, %s,", r.describe(key), o), name)
 			}
 		}
@@ -291,8 +303,9 @@ func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error)
 }
 
 // warnReadmitted names the people to whom a copy or a rollback gives access by bringing back a list
-// of public keys, or a ciphertext that is encrypted to someone who is not a recipient. It fails
-// if checkRuleRemoval refuses the changes.
+// of public keys, or a ciphertext that is encrypted to someone who is not a recipient. Unlike the
+// server's notes, it knows the history of the list, and covers secrets without a label. It fails if
+// checkRuleRemoval refuses the changes.
 func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []difference) error {
 	var lists, secrets []difference
 	var previewed []change
@@ -414,7 +427,8 @@ type storedSecret struct {
 type secretNamespace struct {
 	name    string
 	data    namespaceData
-	list    []string       // empty if there is no AGE_RECIPIENTS
+	list    []string       // the public keys in AGE_RECIPIENTS
+	listErr error          // why an unmanaged namespace's list has other entries too; see usableKeys
 	history listHistory    // of the list
 	secrets []storedSecret // sorted by key
 	sharing recipientList
@@ -430,7 +444,7 @@ func (c *cli) readSecrets(ctx context.Context, ns string) (secretNamespace, erro
 	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
 		switch e := data.entries[key]; {
 		case key == recipientsKey:
-			n.list = uniqueStrings(splitRecipients(e.Value))
+			n.list, n.listErr = usableKeys(uniqueStrings(splitRecipients(e.Value)))
 		case isEncrypted(e.Value):
 			n.secrets = append(n.secrets, storedSecret{e, readLabel(e.Value)})
 		}
@@ -438,8 +452,24 @@ func (c *cli) readSecrets(ctx context.Context, ns string) (secretNamespace, erro
 	if n.history, err = c.loadListHistory(ctx, ns, recipientsKey); err != nil {
 		return n, err
 	}
-	n.sharing, err = c.loadRecipientList(ctx, ns)
+	if n.sharing, err = c.loadRecipientList(ctx, ns); n.sharing.Managed {
+		n.listErr = nil
+	}
 	return n, err
+}
+
+// isListed reports whether AGE_RECIPIENTS has one of the public keys, even beyond the limit.
+func (n secretNamespace) isListed(keys []string) bool {
+	return containsAny(splitRecipients(n.data.entries[recipientsKey].Value), keys)
+}
+
+// checkList returns an error unless secrets can be encrypted to list, which is to replace the
+// namespace's own.
+func (n secretNamespace) checkList(list []string) error {
+	if err := cmp.Or(n.listErr, checkRecipientList(strings.Join(list, " "))); err != nil {
+		return fmt.Errorf("nothing was changed in %s: %w", n.name, err)
+	}
+	return nil
 }
 
 // without returns the namespace without some of its secrets.
@@ -460,7 +490,7 @@ func (c *cli) findSecrets(ctx context.Context, pattern string) (found []secretNa
 		if err != nil {
 			return nil, err
 		}
-		if len(n.list)+len(n.secrets) > 0 {
+		if n.data.entries[recipientsKey].Value != "" || len(n.secrets) > 0 {
 			found = append(found, n)
 		}
 	}
@@ -503,7 +533,7 @@ func (n secretNamespace) effectiveList(own []string) []string {
 	switch {
 	case n.sharing.Managed:
 		return n.sharing.publicKeys()
-	case len(n.list) > 0:
+	case len(n.list) > 0 || n.listErr != nil:
 		return n.list
 	case len(n.secrets) == 0:
 		return uniqueStrings(own, n.sharing.Always)
@@ -514,7 +544,7 @@ func (n secretNamespace) effectiveList(own []string) []string {
 // knownRecipients returns the list. Without one, it returns the public keys of the user and of
 // "always" that a secret may be encrypted to.
 func (n secretNamespace) knownRecipients(own []string) []string {
-	if len(n.list) > 0 {
+	if len(n.list) > 0 || n.listErr != nil {
 		return n.list
 	}
 	return slices.DeleteFunc(uniqueStrings(own, n.sharing.Always), func(key string) bool {
@@ -543,8 +573,11 @@ var (
 // list, and each secret gains the public keys in add, which must be on that list.
 func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace, list, add []string) (reencryption, error) {
 	p := reencryption{secretNamespace: n, values: map[string]string{}, gains: map[string][]string{}, left: map[string]error{}}
-	if !slices.Equal(list, n.list) && len(list) > 0 {
+	if stored := splitRecipients(n.data.entries[recipientsKey].Value); !slices.Equal(list, uniqueStrings(stored)) && len(list) > 0 {
 		p.values[recipientsKey] = strings.Join(list, " ")
+		if n.listErr != nil {
+			p.notes = append(p.notes, fmt.Sprintf("%s: dropping the unusable entries of its list: %v", n.name, n.listErr))
+		}
 	}
 	omitted, dropped := grouping{}, grouping{}
 	for _, s := range n.secrets {
@@ -569,9 +602,7 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 		case err != nil:
 			return p, err
 		}
-		keys := slices.DeleteFunc(slices.Clone(list), func(key string) bool {
-			return !slices.Contains(recorded, key) && !slices.Contains(add, key)
-		})
+		keys := withoutStrings(list, withoutStrings(list, slices.Concat(recorded, add)))
 		if len(keys) == 0 {
 			p.left[s.Key] = errLastRecipient
 			continue
@@ -623,7 +654,8 @@ func (c *cli) recordedRecipients(ctx context.Context, r roster, s storedSecret, 
 	case isGone && (history.isRedacted() || r.names.of(alwaysRecipient).isRedacted()):
 		return r.own, errRedactedList
 	case isGone: // trimmed, but the remaining events still show who was added later
-		presumed = slices.DeleteFunc(slices.Clone(list), func(key string) bool { return history.addition(key).Revision > s.Revision })
+		added := history.additions()
+		presumed = slices.DeleteFunc(slices.Clone(list), func(key string) bool { return added[key] != nil && added[key].Revision > s.Revision })
 	case presumed == nil:
 		return list, err
 	}
@@ -633,6 +665,12 @@ func (c *cli) recordedRecipients(ctx context.Context, r roster, s storedSecret, 
 // secretKeys returns the keys of the secrets that p re-encrypts.
 func (p reencryption) secretKeys() []string {
 	return withoutStrings(slices.Sorted(maps.Keys(p.values)), []string{recipientsKey})
+}
+
+// changes reports whether p changes a key. A write of its current value leaves its revert pending.
+func (p reencryption) changes(key string) bool {
+	value, isWritten := p.values[key]
+	return isWritten && value != p.data.entries[key].Value
 }
 
 // checkComplete returns an error unless p covers every secret that belongs to the namespace.
@@ -652,24 +690,73 @@ func (p reencryption) checkComplete() error {
 	return nil
 }
 
-// leftError returns an error if p leaves any secret unchanged.
-func (p reencryption) leftError() error {
-	if len(p.left) == 0 {
-		return nil
+// loadAccess returns the server's answer to who can decrypt the secrets that match a pattern.
+func (c *cli) loadAccess(ctx context.Context, pattern string) ([]secretStatus, error) {
+	secrets, _, err := c.listSecrets(ctx, pattern)
+	isIncomplete := err == nil && len(secrets) > 0 && secrets[0].Access == nil
+	if !isIncomplete && !errors.Is(err, errInternal) && err != errOldServer {
+		return secrets, err
 	}
-	return fmt.Errorf("%s: not re-encrypted: %s", p.name, strings.Join(slices.Sorted(maps.Keys(p.left)), ", "))
+
+	// The previous release omits who has access, and fails on some invalid lists.
+	namespaces, err := c.findSecrets(ctx, pattern)
+	secrets = nil
+	for _, n := range namespaces {
+		intended := n.sharing.audience(n.name, func(keyFingerprint, bool) keyOwner { return keyOwner{} })
+		for _, s := range n.secrets {
+			status := secretStatus{Namespace: n.name, Key: s.Key, Revision: s.Revision}
+			status.Access, status.Findings = intended.check(s.label)
+			secrets = append(secrets, status)
+		}
+	}
+	return secrets, err
+}
+
+// A goal reports whether a public key has the wrong access to a secret, as far as a command cares.
+type goal func(access) bool
+
+// findUnfinished returns, by namespace, the secrets that match a pattern and do not meet a goal,
+// according to the server. Labels cannot show that for a secret that has none or belongs elsewhere,
+// so those count if plans left them out.
+func (c *cli) findUnfinished(ctx context.Context, pattern string, plans []reencryption, isWrong goal) (grouping, error) {
+	left := map[string]map[string]error{}
+	for _, p := range plans {
+		left[p.name] = p.left
+	}
+	secrets, err := c.loadAccess(ctx, pattern)
+	unfinished := grouping{}
+	for _, s := range secrets {
+		isUnknown := left[s.Namespace][s.Key] != nil && (s.has(codeUnchecked) || s.has(codeForeign))
+		if isUnknown || slices.ContainsFunc(s.Access, isWrong) {
+			unfinished.add(s.Namespace, s.Key)
+		}
+	}
+	return unfinished, err
+}
+
+// checkFinished returns an error that lists the result of findUnfinished, unless that is empty.
+func (c *cli) checkFinished(ctx context.Context, pattern string, plans []reencryption, isWrong goal) error {
+	unfinished, err := c.findUnfinished(ctx, pattern, plans, isWrong)
+	if err != nil || len(unfinished) == 0 {
+		return err
+	}
+	return errors.New(strings.Join(unfinished.lines("%s: not re-encrypted: %s"), "\n"))
 }
 
 // confirmReencryptions previews plans and asks for confirmation.
 func (c *cli) confirmReencryptions(ctx context.Context, plans []reencryption, question string) error {
+	var lost []string
 	for _, p := range plans {
 		if keys := p.secretKeys(); len(keys) > 0 || len(p.secrets) == 0 {
 			fmt.Fprintf(safeStdout, "%s: %s\n", p.name, cmp.Or(strings.Join(keys, ", "), "no secrets yet"))
 		}
 		printNotes(p.notes)
 		if p.losesAccess {
-			question = "you will lose access to the secrets of " + p.name + "; " + question
+			lost = append(lost, p.name)
 		}
+	}
+	if lost != nil {
+		question = "you will lose access to the secrets of " + joinFirst(lost, 10) + "; " + question
 	}
 	if err := c.warnCanceledReverts(ctx, plans...); err != nil {
 		return err
@@ -682,7 +769,7 @@ func (c *cli) warnCanceledReverts(ctx context.Context, plans ...reencryption) er
 	reverts, err := c.listPendingReverts(ctx)
 	for _, r := range reverts {
 		for _, p := range plans {
-			keys := slices.DeleteFunc(slices.Clone(r.Keys), func(key string) bool { return p.values[key] == "" })
+			keys := slices.DeleteFunc(slices.Clone(r.Keys), func(key string) bool { return !p.changes(key) })
 			if p.name == r.Namespace && len(keys) > 0 {
 				warnf("revision %d of %s reverts at %s, but %s will not be reverted after this change",
 					r.Revision, r.Namespace, r.localTime(), strings.Join(keys, ", "))

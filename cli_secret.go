@@ -216,7 +216,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		return nil, err
 	}
 	maps.Copy(replacements, encrypted)
-	warnf("%s", recipients)
+	warnf("%s: %s", recipients, joinKeys(slices.Sorted(maps.Keys(plaintexts))))
 	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
 }
 
@@ -346,7 +346,7 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	}
 	list := strings.Join(names, ", ")
 	if c.yes || !isInteractive() || revertsToPlaintext {
-		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, strings.Join(names, ","))
+		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, shellQuote(strings.Join(names, ",")))
 		return nil, nil
 	}
 
@@ -396,10 +396,11 @@ func (c *cli) isRulesNamespace(ctx context.Context, file encryptedFile, ns strin
 type recipientSet struct {
 	ns         string
 	keys       []age.Recipient
-	always     []string // the public keys of "always", recipients or not
-	isManaged  bool     // they come from sharing rules
-	lastChange string   // ", last changed by ...", if known
-	initial    string   // the AGE_RECIPIENTS to store, if the namespace has none yet
+	always     []string          // the public keys of "always", recipients or not
+	isManaged  bool              // they come from sharing rules
+	names      map[string]string // of the public keys of sharing rules
+	lastChange string            // ", last changed by ...", if known
+	initial    string            // the AGE_RECIPIENTS to store, if the namespace has none yet
 }
 
 // startingWith returns the first recipients of a namespace that has none stored: these public keys
@@ -420,6 +421,10 @@ func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r
 	r = recipientSet{ns: ref.ns, always: current.Always, isManaged: current.Managed}
 	if r.isManaged {
 		list, r.lastChange = strings.Join(current.publicKeys(), " "), ", as sharing rules require"
+		r.names = map[string]string{}
+		for _, to := range current.Recipients {
+			r.names[to.PublicKey] = to.Name
+		}
 	}
 	if list == "" {
 		e, err := c.getEntry(ctx, ref, recipientsKey)
@@ -472,10 +477,14 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 func (r recipientSet) isStored() bool { return len(r.keys) > 0 && r.initial == "" }
 
 func (r recipientSet) String() string {
-	if len(r.keys) == 1 {
-		return "encrypted to 1 recipient" + r.lastChange
+	return "encrypted to " + countRecipients(len(r.keys)) + r.lastChange
+}
+
+func countRecipients(n int) string {
+	if n == 1 {
+		return "1 recipient"
 	}
-	return fmt.Sprintf("encrypted to %d recipients%s", len(r.keys), r.lastChange)
+	return fmt.Sprintf("%d recipients", n)
 }
 
 func (r recipientSet) publicKeys() (keys []string) {
@@ -483,6 +492,18 @@ func (r recipientSet) publicKeys() (keys []string) {
 		keys = append(keys, fmt.Sprint(key))
 	}
 	return keys
+}
+
+// warnGains names the recipients who cannot decrypt the previous secrets, by key. Unlike
+// warnNewRecipients, it does not say who added them: only an unrestricted admin can have.
+func (r recipientSet) warnGains(previous map[string]entry) {
+	gains := grouping{}
+	for name, e := range previous {
+		for _, key := range readLabel(e.Value).missing(r.publicKeys()) {
+			gains.add(access{Name: r.names[key], Abbreviation: abbreviateKey(key)}.String(), name)
+		}
+	}
+	printNotes(gains.lines("%s gains access to %s"))
 }
 
 // includesUser reports whether the user has the private key of a recipient.
@@ -540,29 +561,36 @@ type resealCmd struct{ *cli }
 
 // run re-encrypts the secrets of a namespace to its current recipients. With a pattern, it leaves
 // alone those whose labels match already, and a failure in one namespace does not stop the others.
-func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
+func (c *resealCmd) run(ctx context.Context, args []string) error {
 	pattern, isPattern := args[0], strings.ContainsAny(args[0], "*,")
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	namespaces := make([]secretNamespace, 1)
-	if !isPattern {
-		namespaces[0], err = c.readSecrets(ctx, pattern)
-	} else if err = checkPatterns(pattern); err == nil {
-		if err = c.checkNamespaceExists(ctx, pattern); err == nil {
-			namespaces, err = c.findSecrets(ctx, pattern)
-		}
-	}
-	if err != nil {
+	if err := checkPatterns(pattern); err != nil {
 		return err
 	}
-	namespaces = slices.DeleteFunc(namespaces, func(n secretNamespace) bool { return len(n.secrets) == 0 })
-	if len(namespaces) == 0 {
-		fmt.Printf("%s has no secrets\n", hideCredentials(pattern))
-		return nil
+	if err := c.checkNamespaceExists(ctx, pattern); err != nil {
+		return err
+	}
+	namespaces, err := c.findSecrets(ctx, pattern)
+	if err != nil {
+		return err
 	}
 	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
+	seesAll := !slices.ContainsFunc(splitPatterns(pattern), func(p string) bool { return !r.user.caller().can(reader, p) })
+	namespaces = slices.DeleteFunc(namespaces, func(n secretNamespace) bool { return len(n.secrets) == 0 })
+	switch {
+	case len(namespaces) == 0 && !seesAll:
+		return fmt.Errorf("your API key can read no secrets in %s; use one that can", pattern)
+	case len(namespaces) == 0:
+		fmt.Printf("%s has no secrets\n", hideCredentials(pattern))
+		return nil
+	case !seesAll:
+		warnf(uncheckedNamespacesNote)
+	}
+
+	var plans []reencryption
 	var errs []error
 	for _, n := range namespaces {
 		list := n.effectiveList(r.own)
@@ -573,43 +601,51 @@ func (c *resealCmd) run(ctx context.Context, args []string) (err error) {
 			return s.label.isExactly(n.name, list) && (isPattern || n.sharing.Managed && !canDecrypt(s.Value))
 		})
 		if len(n.secrets) > 0 {
-			errs = append(errs, c.reseal(ctx, r, n, list))
+			p, err := c.reseal(ctx, r, n, list)
+			plans, errs = append(plans, p), append(errs, err)
 		}
 	}
-	if errs == nil {
-		c.printResult(writeResult{})
+	if err := errors.Join(errs...); err != nil && len(namespaces) == 1 {
+		return err
 	}
-	return errors.Join(errs...)
+	errs = append(errs, c.checkFinished(ctx, pattern, plans, func(a access) bool { return a.isFormer() || a.isMissing() }))
+	if err := errors.Join(errs...); err != nil || plans != nil {
+		return err
+	}
+	if !seesAll {
+		fmt.Println("nothing to change in the namespaces that you can read")
+		return nil
+	}
+	c.printResult(writeResult{})
+	return nil
 }
 
 // reseal re-encrypts the secrets of one namespace to list.
-func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, list []string) error {
-	recipients, err := parseRecipients(strings.Join(list, " "))
-	if err != nil {
-		return err
+func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, list []string) (p reencryption, err error) {
+	if err := n.checkList(list); err != nil {
+		return p, err
 	}
-	p, err := c.planReencryption(ctx, r, n, list, list)
-	if err != nil {
-		return err
+	if p, err = c.planReencryption(ctx, r, n, list, list); err != nil {
+		return p, err
 	}
 	if err := p.checkComplete(); err != nil && !n.sharing.Managed { // several recipients may each do a part
-		return err
+		return p, err
 	}
 	printNotes(p.notes)
 	if len(p.secretKeys()) == 0 {
-		return p.leftError()
+		return p, nil
 	}
 	if err := c.warnCanceledReverts(ctx, p); err != nil {
-		return err
+		return p, err
 	}
 	if err := c.confirmReseal(r, p); err != nil {
-		return err
+		return p, err
 	}
 	if err := c.applyReencryption(ctx, p); err != nil {
-		return err
+		return p, err
 	}
-	warnf(`%s: %s; "confman secrets" lists those to rotate`, n.name, recipientSet{keys: recipients})
-	return p.leftError()
+	warnf(`%s: encrypted to %s; "confman secrets" lists those to rotate`, n.name, countRecipients(len(list)))
+	return p, nil
 }
 
 // confirmReseal names the public keys that gain access, and asks for confirmation if a user is
@@ -622,8 +658,9 @@ func (c *resealCmd) confirmReseal(r roster, p reencryption) error {
 		p.gains = nil
 	}
 	mustAsk := isInteractive() && (p.losesAccess || len(p.gains) > 0)
+	originOf := r.originsOf(p.name, p.history)
 	for _, key := range slices.Sorted(maps.Keys(p.gains)) {
-		o := r.originOf(key, p.name, p.history)
+		o := originOf(key)
 		warnf("%s, %s, gains access to %s", r.describe(key), o, truncate(strings.Join(p.gains[key], ", "), 500))
 		mustAsk = mustAsk || !r.isUser(o.addition.Actor)
 	}

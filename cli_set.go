@@ -143,7 +143,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		for _, setting := range settings {
 			name, value, _ := strings.Cut(setting, "=")
 			if value != "" && !isEncrypted(value) && isEncrypted(file.values[name]) {
-				warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %[1]s"`, name, ns)
+				warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %s"`, name, ns, shellQuote(name))
 			}
 		}
 		return file, err
@@ -265,10 +265,10 @@ func (c *setCmd) readStdin() ([]byte, error) {
 func (c *setCmd) checkArgValue(key, value string, isLast bool) error {
 	if c.toEncrypt.has(key) {
 		return usageErrorf("the value of %s would be saved in your shell history; "+
-			"use -secret %[1]s to be prompted for it, and put plaintext settings before -secret", key)
+			"use -secret %s to be prompted for it, and put plaintext settings before -secret", key, shellQuote(key))
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
-		warnf("%s is set to the literal text %s; use -f %[1]s=%[3]s to read the file", key, value, file)
+		warnf("%s is set to the literal text %s; use -f %s=%s to read the file", key, value, shellQuote(key), shellQuote(file))
 	}
 	if strings.HasSuffix(value, ",") && !isLast {
 		warnf("the comma is part of the value of %s; separate settings with spaces only", key)
@@ -296,7 +296,7 @@ func appendSetting(text []byte, key, value string) ([]byte, error) {
 // a single-line value.
 func readSecretValue(name string) (string, error) {
 	if strings.Contains(name, ",") {
-		return "", usageErrorf("use -secret=%s to encrypt these keys of a file", name)
+		return "", usageErrorf("use -secret=%s to encrypt these keys of a file", shellQuote(name))
 	}
 	value, err := readSecret(name + ": ")
 	if err != nil {
@@ -381,6 +381,10 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	file, err := c.encryptFlatFile(ctx, f, current, secretSelection{}, true)
 	if err != nil {
 		return keepDraft(err)
+	}
+	if i := slices.Index(file.changes, change{Key: recipientsKey}); i >= 0 { // exports omit it
+		file.changes = slices.Delete(file.changes, i, i+1)
+		file.notes = append(file.notes, fmt.Sprintf(`%s is not listed, but is kept; "confman rm %s %[1]s" deletes it`, recipientsKey, ns))
 	}
 	// The draft stays on disk if the write fails, so replace its plaintext secrets first.
 	if len(file.replacements) > 0 {
@@ -470,10 +474,10 @@ func saveConflictingEdit(ns, name string, old map[string]string, after []byte) e
 
 	var next []string
 	if len(changed) > 0 {
-		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, ns, name))
+		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, ns, shellQuote(name)))
 	}
 	if deleted != nil {
-		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, strings.Join(deleted, " ")))
+		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, shellJoin(deleted)))
 	}
 	err = fmt.Errorf("%s was modified concurrently, so nothing was saved", ns)
 	if next == nil {
@@ -625,6 +629,7 @@ func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
 	w.revert = c.revert
 	result, err := c.writeSettings(ctx, w)
 	result.localizeRevertNotes()
+	result.dropNotes(codeAccessGained, codeAccessLost, codeUnlabelled, codeLastRuleRemoved) // see warnReadmitted
 	if err == nil && result.Changed > 0 {
 		c.warnAboutRecipients(ctx, w)
 	}
@@ -645,13 +650,14 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		return err
 	}
 	warnSkipped(preview.Left)
+	incomplete := checkPlaintextSkipped(w, &preview)
 	c.printNewNotes(preview.Notes...)
 	programs, err := c.programsBeforeChange(ctx, w.ns)
 	if err != nil {
 		return err
 	}
 	if len(preview.Items) == 0 {
-		if err := c.checkSkipped(ctx, w, preview.Left); err != nil {
+		if err := errors.Join(incomplete, c.checkSkipped(ctx, w, preview.Left)); err != nil {
 			return err
 		}
 		return c.finishChange(ctx, w.ns, writeResult{}, programs)
@@ -671,14 +677,16 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 	if w.from.isPast() {
 		w.from = preview.version.pin(w.from)
 	}
-	return c.makeChange(ctx, w, programs, func(result *writeResult) error {
+	err = c.makeChange(ctx, w, programs, func(result *writeResult) error {
 		warnSkipped(withoutStrings(result.Left, preview.Left))
+		incomplete = checkPlaintextSkipped(w, result)
 		result.Notes = withoutStrings(result.Notes, preview.Notes)
 		if result.Changed == 0 {
 			return c.checkSkipped(ctx, w, result.Left)
 		}
 		return nil
 	})
+	return cmp.Or(err, incomplete)
 }
 
 // confirmChanges asks the user to approve the previewed changes to target.

@@ -12,6 +12,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // shareCmd is "confman share".
@@ -61,6 +62,11 @@ func (c *shareCmd) check(args []string) error {
 	}
 	if _, err := parseRecipients(strings.Join(keys, " ")); err != nil {
 		// Do not echo the argument: it may be a private key.
+		for _, key := range splitRecipients(strings.Join(keys, " ")) {
+			if kind := unsupportedKeyKind(key); kind != "" {
+				return fmt.Errorf(`the public key for %s %s, which is not supported; "confman -keygen age" generates one`, name, kind)
+			}
+		}
 		return fmt.Errorf(`invalid public key for %s; "confman -keygen age" prints one, starting with age1`, name)
 	}
 	return nil
@@ -102,27 +108,32 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 	if c.always {
 		return c.addRules(ctx, r, pattern, name, keys, details)
 	}
-	plans, err := c.plan(ctx, r, pattern, name, keys)
+	plans, errs, err := c.plan(ctx, r, pattern, name, keys)
 	if err != nil {
 		return err
 	}
-	if len(plans) == 0 {
-		fmt.Printf("%s is already a recipient\n", name)
-	} else if err := c.apply(ctx, plans, fmt.Sprintf("share these secrets with %s (public key %s)?", name, details)); err != nil {
-		return err
+	if len(plans) > 0 {
+		if err := c.apply(ctx, plans, fmt.Sprintf("share these secrets with %s (public key %s)?", name, details)); err != nil {
+			return err
+		}
 	}
-	var errs []error
 	if stored := r.book.publicKeys(name); !containsAll(stored, keys) {
 		if others := withoutStrings(stored, keys); len(others) > 0 {
-			warnf(`%s has other public keys, which gain nothing: %s; if one is lost, run "confman unshare '*' %s"`,
-				name, r.describeAll(others), abbreviateKey(others[0]))
+			warnf(`%s has other public keys, which gain nothing and stay valid: %s; if one is lost, run "confman unshare '*' %s"`,
+				name, r.describeAll(others), shellQuote(abbreviateKey(others[0])))
 		}
 		errs = append(errs, c.saveName(ctx, r.book, name, uniqueStrings(stored, keys)))
 	}
-	for _, p := range plans {
-		errs = append(errs, p.leftError())
+
+	unfinished, err := c.findUnfinished(ctx, pattern, plans, func(a access) bool { return !a.CanDecrypt && a.isAmong(keys) })
+	for _, ns := range slices.Sorted(maps.Keys(unfinished)) {
+		errs = append(errs, fmt.Errorf(`%s: not re-encrypted for %s: %s; someone who can decrypt them must run "confman reseal %[1]s"`,
+			ns, name, joinKeys(unfinished[ns])))
 	}
-	return errors.Join(errs...)
+	if err = errors.Join(append(errs, err)...); err == nil && len(plans) == 0 {
+		fmt.Printf("%s is already a recipient\n", name)
+	}
+	return err
 }
 
 // vetStoredKeys describes the public keys that confman.names lists for a name, for the prompt. With
@@ -136,15 +147,15 @@ func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name st
 		if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) && !c.always {
 			return "", err
 		}
-		return "", fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %[1]s age1..."`,
-			name, target)
+		return "", fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %s age1..."`,
+			name, target, shellQuote(name))
 	}
 	var described []string
 	for _, key := range keys {
 		o := r.originIn(name, key)
 		if c.yes && !c.isTrusted(ctx, r, o.addition.Actor) {
-			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %[3]s age1..."`,
-				abbreviateKey(key), o, name, target)
+			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %s age1..."`,
+				abbreviateKey(key), o, name, target, shellQuote(name))
 		}
 		described = append(described, fmt.Sprintf("%s, %s", abbreviateKey(key), o))
 	}
@@ -169,25 +180,27 @@ func (c *shareCmd) isTrusted(ctx context.Context, r roster, actor string) bool {
 }
 
 // plan returns the changes that add public keys to the namespaces that match a pattern. It fails if
-// any of their secrets cannot be decrypted.
-func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, keys []string) (plans []reencryption, err error) {
+// any of their secrets cannot be decrypted. skipped has an error for each namespace with a bad list.
+func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, keys []string) (
+	plans []reencryption, skipped []error, err error,
+) {
 	namespaces, err := c.findSecrets(ctx, pattern)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, p := range splitPatterns(pattern) {
 		if slices.ContainsFunc(namespaces, func(n secretNamespace) bool { return matchWildcard(p, n.name) }) {
 			continue
 		}
 		if strings.Contains(p, "*") {
-			return nil, fmt.Errorf("no namespace matching %s has secrets; use -always to cover later ones", p)
+			return nil, nil, fmt.Errorf("no namespace matching %s has secrets; use -always to cover later ones", p)
 		}
 		if err := c.checkNamespaceExists(ctx, p); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		n, err := c.readSecrets(ctx, p)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		namespaces = append(namespaces, n)
 	}
@@ -196,18 +209,21 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 	for _, n := range namespaces {
 		isNamed := slices.Contains(splitPatterns(pattern), n.name)
 		if n.sharing.Managed && (isNamed || !containsAll(n.sharing.publicKeys(), keys)) {
-			return nil, n.errManaged("share", name, nil)
+			return nil, nil, n.errManaged("share", name, nil)
 		}
 		if !isNamed && (n.sharing.Managed || n.isSharedWith(keys)) {
 			continue
 		}
 		list := uniqueStrings(n.effectiveList(r.own), keys)
-		if err := checkRecipientList(strings.Join(list, " ")); err != nil {
-			return nil, fmt.Errorf("nothing was changed in %s: %w", n.name, err)
+		if err := n.checkList(list); err != nil && isNamed {
+			return nil, nil, err
+		} else if err != nil {
+			skipped = append(skipped, err)
+			continue
 		}
 		p, err := c.planReencryption(ctx, r, n, list, keys)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		if len(n.list) == 0 {
 			for _, key := range withoutStrings(list, slices.Concat(keys, r.own)) {
@@ -217,7 +233,7 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 		}
 		plans, errs = append(plans, p), append(errs, p.checkComplete())
 	}
-	return plans, errors.Join(errs...)
+	return plans, skipped, errors.Join(errs...)
 }
 
 // isSharedWith reports whether public keys appear to be recipients of the namespace and all its
@@ -279,33 +295,53 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 			return err
 		}
 	}
-	book, err := c.loadAddressBook(ctx)
+	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
-	own, _ := ownPublicKeys()
-	var rows string
+	var rows strings.Builder
+	var notes []string
+	rulePatterns := []string{}
 	for _, n := range namespaces {
+		if !n.hasRow() {
+			continue
+		}
 		var names []string
-		for _, r := range n.sharing.Recipients {
-			name := cmp.Or(r.Name, book.nameOf(r.PublicKey), abbreviateKey(r.PublicKey))
-			if slices.Contains(own, r.PublicKey) {
+		keysByName := grouping{}
+		for _, to := range n.sharing.Recipients {
+			name := cmp.Or(to.Name, r.owners[to.PublicKey])
+			if !n.sharing.Managed || r.book == nil { // otherwise the rules show it
+				keysByName.add(name, to.PublicKey)
+			}
+			if slices.Contains(r.own, to.PublicKey) {
 				name = "you"
 			}
-			names = append(names, name)
+			names = append(names, cmp.Or(name, abbreviateKey(to.PublicKey)))
+			if n.sharing.Managed {
+				rulePatterns = append(rulePatterns, to.Rules...)
+			}
 		}
-		if n.sharing.Managed || len(n.list) > 0 {
-			rows += fmt.Sprintf("%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
+		fmt.Fprintf(&rows, "%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
+		notes = append(notes, severalKeysNotes(keysByName, n.name, n.name)...)
+		if n.listErr != nil {
+			notes = append(notes, fmt.Sprintf("%s: %v", n.name, n.listErr))
 		}
 	}
-	if rows != "" {
+	if rows.Len() > 0 {
 		w := newTable("NAMESPACE\tRECIPIENTS")
-		fmt.Fprint(w, rows)
+		fmt.Fprint(w, rows.String())
 		if err := w.Flush(); err != nil {
 			return err
 		}
 	}
-	if len(namespaces) == 0 && (pattern != "*" || book.rules() == nil) {
+	if pattern == "*" {
+		rulePatterns = nil
+	}
+	printNotes(append(notes, rolloverNotes(r.book, rulePatterns, "")...))
+	if err := c.warnUnlisted(ctx, pattern, namespaces); err != nil {
+		return err
+	}
+	if len(namespaces) == 0 && (pattern != "*" || r.book.rules() == nil) {
 		ns := pattern
 		if !validNamespace(ns) {
 			ns = "NS"
@@ -315,7 +351,52 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 	if pattern != "*" {
 		return nil
 	}
-	return printRules(book, namespaces)
+	return printRules(r.book, namespaces)
+}
+
+// hasRow reports whether listRecipients prints the recipients of the namespace.
+func (n secretNamespace) hasRow() bool {
+	return n.sharing.Managed || len(n.list) > 0 || n.listErr != nil
+}
+
+// warnUnlisted reports where the rows of listRecipients differ from who can decrypt the secrets.
+func (c *shareCmd) warnUnlisted(ctx context.Context, pattern string, namespaces []secretNamespace) error {
+	secrets, err := c.loadAccess(ctx, pattern)
+	byNamespace := map[string][]secretStatus{}
+	for _, s := range secrets {
+		byNamespace[s.Namespace] = append(byNamespace[s.Namespace], s)
+	}
+	for _, n := range namespaces {
+		unlisted, missing := grouping{}, grouping{}
+		var unlabelled []string
+		known := sync.OnceValue(func() map[string]string { // by fingerprint; the server does not search this history
+			keys := map[string]string{}
+			for _, key := range n.history.publicKeys() {
+				keys[fingerprintOf(key).String()] = key
+			}
+			return keys
+		})
+		for _, s := range byNamespace[n.name] {
+			for i, a := range s.Access {
+				if a.Abbreviation == "" && known()[a.Fingerprint] != "" {
+					s.Access[i].Abbreviation = abbreviateKey(known()[a.Fingerprint])
+				}
+			}
+			unlisted.add(describeAccess(s.Access, func(a access) bool { return a.isFormer() || a.CanDecrypt && !n.hasRow() }), s.Key)
+			missing.add(describeAccess(s.Access, access.isMissing), s.Key)
+			if s.has(codeUnchecked) {
+				unlabelled = append(unlabelled, s.Key)
+			}
+		}
+		delete(unlisted, "")
+		delete(missing, "")
+		printNotes(unlisted.lines(n.name + ": %s is not listed, but can decrypt %s"))
+		printNotes(missing.lines(n.name + ": %s is a recipient, but cannot decrypt %s"))
+		if unlabelled != nil {
+			warnf("%s: others may be able to decrypt the secrets without a label: %s", n.name, joinKeys(unlabelled))
+		}
+	}
+	return err
 }
 
 // checkNamespaceExists returns an error if a pattern without a wildcard names no readable namespace.
@@ -367,13 +448,16 @@ func (c *unshareCmd) register(f *flag.FlagSet) {
 // A removal is the plan to remove one person.
 type removal struct {
 	name       string
+	pattern    string
 	keys       []string // their public keys
 	everywhere bool     // the pattern is *
 	plans      []reencryption
 	names      map[string][]string // the public keys that remain under each affected name
-	rules      addressBook         // confman.names afterwards; nil if no rule changes
+	rules      *ruleIndex          // afterwards; nil if no rule changes
 	cancel     []pendingRevert
-	undone     []error // what cannot be done
+	undone     []error              // what cannot be done
+	refused    []string             // the namespaces that undone explains as a whole
+	causes     map[[2]string]string // by namespace and key, why a secret cannot be re-encrypted
 
 	// If the name's history was redacted, any public key that is not in identified may be theirs.
 	isRedacted bool
@@ -409,10 +493,13 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	m := removal{name: name, everywhere: slices.Contains(splitPatterns(pattern), "*"), isRedacted: r.names.of(name).isRedacted()}
-	m.keys = r.keysToRemove(name, namespaces)
-	m.identified = slices.Concat(m.keys, r.own)
-	m.identified = slices.AppendSeq(m.identified, maps.Keys(r.book.names()))
+	m := removal{name: name, pattern: pattern, everywhere: slices.Contains(splitPatterns(pattern), "*")}
+	m.causes = map[[2]string]string{}
+	var renamed []string
+	m.keys, renamed = r.keysToRemove(name, namespaces)
+	m.isRedacted = r.names.of(name).isRedacted()
+	m.identified = slices.AppendSeq(slices.Concat(m.keys, r.own), maps.Keys(r.owners))
+	m.reportRenamed(r, renamed, namespaces)
 	c.reportUnnamed(ctx, r, &m, namespaces)
 	if len(m.keys) == 0 && !m.isRedacted {
 		return errors.Join(fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name),
@@ -428,7 +515,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	}
 	m.planReverts(reverts)
 	if len(m.plans)+len(m.names)+len(m.cancel) == 0 {
-		return cmp.Or(errors.Join(m.undone...), fmt.Errorf("%s is not a recipient", name))
+		return cmp.Or(errors.Join(append(m.undone, c.checkRemoved(ctx, m))...), fmt.Errorf("%s is not a recipient", name))
 	}
 
 	if len(m.names) > 0 {
@@ -444,20 +531,27 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	return c.apply(ctx, m, r.book)
 }
 
+// isKeyArgument reports whether an argument of unshare is a public key, possibly abbreviated.
+func isKeyArgument(name string) bool {
+	suffix, isAbbreviated := strings.CutPrefix(name, "...")
+	return isAbbreviated && len(suffix) >= abbreviatedKeyLen || len(splitRecipients(name)) == 1 && isPublicKey(name)
+}
+
 // keysToRemove returns the public keys that an argument of unshare identifies. A name includes its
-// former keys, unless they now belong to another name.
-func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string {
-	if recipients, err := parseRecipients(name); err == nil && len(recipients) == 1 {
-		return splitRecipients(name)
-	}
-	if suffix, ok := strings.CutPrefix(name, "..."); ok && len(suffix) >= abbreviatedKeyLen {
-		known := uniqueStrings(r.names.publicKeys(), r.book.allPublicKeys())
-		for _, n := range namespaces {
-			known = uniqueStrings(known, n.effectiveList(r.own), n.history.publicKeys())
+// former keys, except those in renamed, which now belong to another name.
+func (r roster) keysToRemove(name string, namespaces []secretNamespace) (keys, renamed []string) {
+	if isKeyArgument(name) {
+		suffix, isAbbreviated := strings.CutPrefix(name, "...")
+		if !isAbbreviated {
+			return splitRecipients(name), nil
 		}
-		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })
+		known := slices.Concat(r.names.publicKeys(), r.book.allPublicKeys())
+		for _, n := range namespaces {
+			known = append(append(known, n.effectiveList(r.own)...), n.history.publicKeys()...)
+		}
+		return uniqueStrings(slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })), nil
 	}
-	keys, former := r.book.publicKeys(name), r.names.of(name).publicKeys()
+	keys, former := r.book.publicKeys(name), r.names.ofOwner(name).publicKeys()
 	for _, rule := range r.book.rules() {
 		if rule.name == name {
 			keys = uniqueStrings(keys, rule.keys)
@@ -471,13 +565,28 @@ func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string
 		}
 	}
 	for _, key := range withoutStrings(former, keys) {
-		if owner := r.book.nameOf(key); owner != "" {
-			warnf("not removing %s, a former public key of %s that is now listed as %s", abbreviateKey(key), name, owner)
+		if r.owners[key] != "" {
+			renamed = append(renamed, key)
 		} else if name != alwaysRecipient {
 			keys = append(keys, key)
 		}
 	}
-	return keys
+	return keys, renamed
+}
+
+// reportRenamed records the person's former public keys that have another name. A writer of
+// confman.names can have moved a key in either direction, so only the user can tell whose it is.
+func (m *removal) reportRenamed(r roster, keys []string, namespaces []secretNamespace) {
+	for _, key := range keys {
+		hasAccess := slices.ContainsFunc(namespaces, func(n secretNamespace) bool {
+			return slices.Contains(n.sharing.publicKeys(), key) || slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.has(key) })
+		})
+		if m.name != alwaysRecipient && (m.everywhere || hasAccess) {
+			m.undone = append(m.undone, fmt.Errorf(`not removing %s, a former public key of %s that is now listed as %s; `+
+				`if it is still theirs, run "confman unshare %s %s"`,
+				abbreviateKey(key), m.name, r.owners[key], shellQuote(m.pattern), shellQuote(abbreviateKey(key))))
+		}
+	}
 }
 
 // reportUnnamed names the remaining recipients that have no name, and who added them. One that the
@@ -502,23 +611,32 @@ func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, na
 		text := fmt.Sprintf("%s, %s, has no name", abbreviateKey(key), o)
 		if isTheirs(o.addition) {
 			m.undone = append(m.undone, fmt.Errorf(`%s, and was added by or for %s; run "confman unshare '*' %s", or give it a name in %s`,
-				text, m.name, abbreviateKey(key), namesNamespace))
+				text, m.name, shellQuote(abbreviateKey(key)), namesNamespace))
 		} else if len(m.keys) > 0 {
 			warnf("%s and remains a recipient", text)
 		}
 	}
 
-	always := r.book.publicKeys(alwaysRecipient)
+	always, _ := usableKeys(r.book.publicKeys(alwaysRecipient))
 	for _, key := range withoutStrings(always, m.identified) {
 		report(key, r.originIn(alwaysRecipient, key))
 	}
 	for _, n := range namespaces {
-		for _, recipient := range n.sharing.Recipients {
-			key := recipient.PublicKey
-			if recipient.Name != "" || slices.Contains(m.identified, key) || slices.Contains(always, key) {
-				continue
+		if n.listErr != nil {
+			warnf("%s: %v", n.name, n.listErr)
+		}
+		var unnamed []string
+		for _, to := range n.sharing.Recipients {
+			if to.Name == "" {
+				unnamed = append(unnamed, to.PublicKey)
 			}
-			report(key, r.originOf(key, n.name, n.history))
+		}
+		if unnamed, _ = usableKeys(withoutStrings(unnamed, always)); len(unnamed) == 0 {
+			continue
+		}
+		originOf := r.originsOf(n.name, n.history)
+		for _, key := range withoutStrings(unnamed, slices.Concat(m.keys, r.own)) {
+			report(key, originOf(key))
 		}
 	}
 }
@@ -549,11 +667,12 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 	if n.sharing.Managed {
 		return c.planManagedRemoval(ctx, r, m, n)
 	}
-	isListed := containsAny(n.list, m.keys)
+	isListed := n.isListed(m.keys)
 	remaining := withoutStrings(list, m.keys)
 	if isListed && len(remaining) == 0 {
 		m.undone = append(m.undone,
 			fmt.Errorf("cannot remove the last recipient of %s; add another one first, or remove the secrets", n.name))
+		m.refused = append(m.refused, n.name)
 		return nil
 	}
 	p, err := c.planReencryption(ctx, r, n, remaining, nil)
@@ -562,20 +681,21 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 	}
 
 	isAffected := isListed
-	left := grouping{}
+	var unverified []string
 	for _, s := range n.secrets {
-		cause := p.left[s.Key]
 		switch {
-		case cause == nil: // a recipient who is not on the list may be the same person
-			isAffected = isAffected || s.label.mayInclude(m.keys) || len(s.label.outside(list)) > 0
-		case s.label.mayInclude(m.keys) || m.isSuspect(s.label):
-			left.add(cause.Error(), s.Key)
+		case p.left[s.Key] == nil: // a recipient who is not on the list may be the same person
+			isAffected = isAffected || s.label.mayInclude(m.keys) || len(s.label.outside(list)) > 0 && n.listErr == nil
+		case s.label.mayInclude(m.keys) || m.isSuspect(s.label): // checkRemoved reports it
+			m.causes[[2]string{n.name, s.Key}] = p.left[s.Key].Error()
 		case (isListed || m.everywhere) && !canDecrypt(s.Value):
-			left.add("its label does not list them, but only a recipient can verify that", s.Key)
+			unverified = append(unverified, s.Key)
 		}
 	}
-	for _, line := range left.lines("%[2]s: %[1]s") {
-		m.undone = append(m.undone, fmt.Errorf("%s: %s may still decrypt %s", n.name, m.name, line))
+	wasListed := isListed || n.history.isRedacted() || containsAny(n.history.publicKeys(), m.keys)
+	if unverified != nil && wasListed {
+		m.undone = append(m.undone, fmt.Errorf("%s: %s may still decrypt %s: its label does not list them, but only a recipient can verify that",
+			n.name, m.name, joinKeys(unverified)))
 	}
 	if isAffected {
 		m.plans = append(m.plans, p)
@@ -585,35 +705,54 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 
 // planManagedRemoval is planNamespace for a managed namespace, which only unshare '*' changes.
 func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *removal, n secretNamespace) error {
-	isListed := containsAny(n.sharing.publicKeys(), m.keys)
-	var theirs []string
-	for _, s := range n.secrets {
-		if s.label.mayInclude(m.keys) || m.isSuspect(s.label) {
-			theirs = append(theirs, s.Key)
-		}
-	}
+	isRecipient := containsAny(n.sharing.publicKeys(), m.keys)
+	hasSecrets := slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.mayInclude(m.keys) || m.isSuspect(s.label) })
 	next := n.sharing
 	switch {
-	case !isListed && len(theirs) == 0:
+	case !isRecipient && !hasSecrets && !(m.everywhere && n.isListed(m.keys)): // the list applies if the last rule is deleted
 		return nil
-	case isListed && m.rules == nil:
+	case isRecipient && m.rules == nil:
 		m.undone = append(m.undone, n.errManaged("unshare", m.name, m.keys))
+		m.refused = append(m.refused, n.name)
 		return nil
-	case isListed:
+	case isRecipient:
 		next = m.rules.recipientsOf(n.name, "")
 	case !m.everywhere:
 		m.undone = append(m.undone, fmt.Errorf(`sharing rules decide the recipients of %s, and omit %s already; run "confman reseal %[1]s"`,
 			n.name, m.name))
+		m.refused = append(m.refused, n.name)
 		return nil
 	}
 	p, err := c.planManaged(ctx, r, n, next)
-	theirs = slices.DeleteFunc(theirs, func(key string) bool { return p.left[key] == nil })
-	if len(theirs) > 0 {
-		m.undone = append(m.undone, fmt.Errorf(`%s: %s may still decrypt %s; a recipient must run "confman reseal %[1]s"`,
-			n.name, m.name, joinKeys(theirs)))
-	}
 	m.plans = append(m.plans, p)
 	return err
+}
+
+// checkRemoved returns an error that lists the secrets which, according to the server, the person
+// may still decrypt.
+func (c *unshareCmd) checkRemoved(ctx context.Context, m removal) error {
+	secrets, err := c.loadAccess(ctx, m.pattern)
+	mayBeTheirs := func(a access) bool {
+		return a.CanDecrypt && (a.Fingerprint == "" || a.isAmong(m.keys) || m.isRedacted && !a.isAmong(m.identified))
+	}
+	left := map[string]grouping{}
+	for _, s := range secrets {
+		if !s.has(codeUnchecked) && !slices.ContainsFunc(s.Access, mayBeTheirs) || slices.Contains(m.refused, s.Namespace) {
+			continue
+		}
+		if left[s.Namespace] == nil {
+			left[s.Namespace] = grouping{}
+		}
+		advice := fmt.Sprintf(`a recipient must run "confman reseal %s"`, s.Namespace)
+		left[s.Namespace].add(cmp.Or(m.causes[[2]string{s.Namespace, s.Key}], advice), s.Key)
+	}
+	errs := []error{err}
+	for _, ns := range slices.Sorted(maps.Keys(left)) {
+		for _, line := range left[ns].lines("%[2]s: %[1]s") {
+			errs = append(errs, fmt.Errorf("%s: %s may still decrypt %s", ns, m.name, line))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // planNames removes the public keys from every entry of confman.names, including rules and "always".
@@ -633,7 +772,7 @@ func (m *removal) planNames(r roster) {
 	switch {
 	case len(rules) == 0 || r.book.rules() == nil:
 	case r.isUnrestrictedAdmin():
-		m.rules = r.book.withLists(m.names)
+		m.rules = new(r.book.withLists(m.names).index())
 	default:
 		maps.DeleteFunc(m.names, func(key string, _ []string) bool { return decidesRecipients(key) })
 		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the sharing rules %s", joinKeys(rules)))
@@ -715,12 +854,12 @@ func (m *removal) planReverts(reverts []revertedValues) {
 	}
 }
 
-// changes reports whether the removal writes a key.
+// changes reports whether the removal changes a key. A write of its current value does not.
 func (m *removal) changes(ns, key string) bool {
 	if _, ok := m.names[key]; ok && ns == namesNamespace {
 		return true
 	}
-	return slices.ContainsFunc(m.plans, func(p reencryption) bool { return p.name == ns && p.values[key] != "" })
+	return slices.ContainsFunc(m.plans, func(p reencryption) bool { return p.name == ns && p.changes(key) })
 }
 
 func (m *removal) isReadmittedBy(ns, key string, value *string) bool {
@@ -729,9 +868,6 @@ func (m *removal) isReadmittedBy(ns, key string, value *string) bool {
 	}
 	return isKeyList(ns, key) && containsAny(publicKeysIn(value), m.keys)
 }
-
-// isKeyList reports whether a setting holds public keys.
-func isKeyList(ns, key string) bool { return key == recipientsKey || ns == namesNamespace }
 
 // apply carries out a removal. A failure in one namespace does not stop the others.
 func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) error {
@@ -755,6 +891,7 @@ func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) err
 	if m.rules == nil && len(m.names) > 0 {
 		removeNames()
 	}
+	errs = append(errs, c.checkRemoved(ctx, m))
 	warnf(`%s may have kept these secrets, and can decrypt their old versions; rotate them ("confman secrets" lists them)`, m.name)
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%s is not completely removed:\n%w", m.name, err)
@@ -762,26 +899,42 @@ func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) err
 	return nil
 }
 
-// warnStillRecipient mentions the secrets that the person with a name can decrypt. It is only a
-// reminder, so it ignores errors.
+// warnStillRecipient mentions the secrets that the person with a name can decrypt, and their sharing
+// rules. It is only a reminder, so it ignores errors.
 func (c *cli) warnStillRecipient(ctx context.Context, name string) {
 	book, _ := c.loadAddressBook(ctx)
 	keys := book.publicKeys(name)
+	var remaining, patterns []string
+	for _, rule := range book.allRules() {
+		if rule.name == name && rule.pattern != "*" {
+			keys = uniqueStrings(keys, rule.keys)
+		}
+		if containsAny(rule.keys, keys) {
+			patterns = append(patterns, rule.pattern)
+		}
+	}
 	if len(keys) == 0 {
 		return
 	}
-	namespaces, _ := c.findSecrets(ctx, "*")
+	secrets, _ := c.loadAccess(ctx, "*")
 	readable := grouping{}
-	for _, n := range namespaces {
-		list := n.effectiveList(nil)
-		for _, s := range n.secrets {
-			if slices.ContainsFunc(keys, s.label.has) || !s.label.exists() && containsAny(list, keys) {
-				readable.add(n.name, s.Key)
-			}
+	for _, s := range secrets {
+		isTheirs := slices.ContainsFunc(s.Access, func(a access) bool { return a.CanDecrypt && a.isAmong(keys) })
+		if s.has(codeUnchecked) {
+			l, _ := c.loadRecipientList(ctx, s.Namespace)
+			isTheirs = containsAny(l.publicKeys(), keys)
+		}
+		if isTheirs {
+			readable.add(s.Namespace, s.Key)
 		}
 	}
 	if len(readable) > 0 {
-		warnf(`%s can still decrypt secrets in %s; run "confman unshare '*' %s"`,
-			name, truncate(strings.Join(readable.lines("%s (%s)"), ", "), 1000), shellQuote(name))
+		remaining = append(remaining, "can still decrypt secrets in "+truncate(strings.Join(readable.lines("%s (%s)"), ", "), 1000))
+	}
+	if patterns != nil {
+		remaining = append(remaining, "still has sharing rules for "+joinKeys(uniqueStrings(patterns)))
+	}
+	if remaining != nil {
+		warnf(`%s %s; run "confman unshare '*' %s"`, name, strings.Join(remaining, ", and "), shellQuote(name))
 	}
 }

@@ -35,7 +35,7 @@ func (c *cli) loadRecipientList(ctx context.Context, ns string) (recipientList, 
 		return l, err
 	}
 	always, err := c.getEntry(ctx, reference{ns: namesNamespace}, alwaysRecipient)
-	l = addressBook{alwaysRecipient: always}.recipientsOf(ns, strings.Join(list, " "))
+	l = addressBook{alwaysRecipient: always}.index().recipientsOf(ns, strings.Join(list, " "))
 	if l.isAlwaysUnknown = errors.Is(err, errForbidden); l.isAlwaysUnknown || isNotFound(err) {
 		return l, nil
 	}
@@ -66,13 +66,17 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	case isOutsider && len(keys) > 0 && containsAll(l.Always, keys):
 		warnf(`only the public keys of "always" can decrypt the secrets of %s; you cannot, and its applications probably cannot`, w.ns)
 	case isOutsider && l.Managed:
-		warnf("you cannot decrypt the secrets that you store in %s, because no sharing rule lists your public key", w.ns)
+		var names []string
+		for _, r := range l.Recipients {
+			names = append(names, cmp.Or(r.Name, abbreviateKey(r.PublicKey)))
+		}
+		warnf("the secrets of %s are readable only by %s", w.ns, joinFirst(uniqueStrings(names), 10))
 	}
 	if list := publicKeysIn(values[recipientsKey]); l.Managed && list != nil && !slices.Equal(list, keys) {
 		warnf("%s has no effect in %s, because sharing rules decide its recipients", recipientsKey, w.ns)
 	}
 	for _, key := range withoutStrings(l.Always, keys) {
-		warnf(`the recipients of %s lack %s, a public key of "always"; run "confman share %[1]s NAME %[3]s"`, w.ns, abbreviateKey(key), key)
+		warnf(`the recipients of %s lack %s, a public key of "always"; run "confman share %[1]s NAME %[3]s"`, w.ns, abbreviateKey(key), shellQuote(key))
 	}
 }
 
@@ -87,28 +91,32 @@ func warnDirectRuleChange(ns string, changes []change) {
 // checkRuleRemoval refuses changes to ns that remove the last rule of a namespace. Its list, which
 // any writer may have edited, would take effect. Only unshare resets that.
 func (c *cli) checkRuleRemoval(ctx context.Context, ns string, changes []change) error {
+	var removed []sharingRule
+	var covered []string
 	for _, ch := range changes {
-		if ns != namesNamespace || !isSharingRule(ch.Key) || ch.Value != nil {
-			continue
-		}
-		book, err := c.loadAddressBook(ctx)
-		if err != nil {
-			return err
-		}
-		rule, after := parseSharingRule(ch.Key, ""), book.with(changes)
-		namespaces, err := c.findSecrets(ctx, rule.pattern)
-		if err != nil {
-			return err
-		}
-		for _, n := range namespaces {
-			if n.sharing.Managed && !after.recipientsOf(n.name, "").Managed {
-				return fmt.Errorf(`%s would lose its last sharing rule, and any writer may have edited its %s; `+
-					`run "confman unshare -always %s %s", which resets that`,
-					n.name, recipientsKey, shellQuote(rule.pattern), shellQuote(rule.name))
-			}
+		if ns == namesNamespace && isSharingRule(ch.Key) && ch.Value == nil {
+			removed = append(removed, parseSharingRule(ch.Key, ""))
+			covered = append(covered, removed[len(removed)-1].pattern)
 		}
 	}
-	return nil
+	if removed == nil {
+		return nil
+	}
+	book, err := c.loadAddressBook(ctx)
+	if err != nil {
+		return err
+	}
+	namespaces, err := c.findSecrets(ctx, strings.Join(covered, ","))
+	after := book.with(changes).index()
+	for _, n := range namespaces {
+		i := slices.IndexFunc(removed, func(r sharingRule) bool { return matchWildcard(r.pattern, n.name) })
+		if i >= 0 && n.sharing.Managed && !after.isManaged(n.name) {
+			return fmt.Errorf(`%s would lose its last sharing rule, and any writer may have edited its %s; `+
+				`run "confman unshare -always %s %s", which resets that`,
+				n.name, recipientsKey, shellQuote(removed[i].pattern), shellQuote(removed[i].name))
+		}
+	}
+	return err
 }
 
 // errManaged explains why share or unshare cannot change a managed namespace. It names the rules
@@ -136,6 +144,8 @@ type ruleChange struct {
 
 	// Unmanaged namespaces follow a change to "always": they gain and lose these public keys.
 	add, remove []string
+
+	isWrong goal
 }
 
 // request returns the write. It depends on "always", which the user has reviewed.
@@ -156,8 +166,9 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 	if err != nil {
 		return err
 	}
+	rc.isWrong = func(a access) bool { return !a.CanDecrypt && a.isAmong(keys) }
 	for _, key := range withoutStrings(keys, r.book.publicKeys(name)) {
-		if owner := r.book.nameOf(key); owner != "" && owner != name {
+		if owner := r.owners[key]; owner != "" && owner != name {
 			warnf("public key %s is already listed as %s", abbreviateKey(key), owner)
 		}
 	}
@@ -173,16 +184,55 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 			}
 		}
 	}
-	if err := c.adoptRecipients(r, rc, namespaces, after); err != nil {
+	if err := c.adoptRecipients(r, rc, namespaces, after.index()); err != nil {
 		return err
 	}
+	printNotes(rolloverNotes(after, splitPatterns(pattern), name))
 	question := fmt.Sprintf("share the secrets of %s with %s (public key %s), now and in future?", pattern, name, details)
 	return c.applyRuleChange(ctx, r, rc, namespaces, question)
 }
 
+// rolloverNotes mentions each name that has several public keys in a rule for one of the patterns. A
+// nil list selects every rule, and an empty name every name.
+func rolloverNotes(book addressBook, selected []string, name string) (notes []string) {
+	owners := book.names()
+	for _, rule := range book.allRules() {
+		if selected != nil && !slices.Contains(selected, rule.pattern) {
+			continue
+		}
+		keys := grouping{}
+		for _, key := range uniqueStrings(rule.keys) {
+			if rule.pattern == "*" {
+				rule.name = owners[key]
+			}
+			if name == "" || rule.name == name {
+				keys.add(rule.name, key)
+			}
+		}
+		notes = append(notes, severalKeysNotes(keys, "-always "+shellQuote(rule.pattern), "the rule for "+rule.pattern)...)
+	}
+	return notes
+}
+
+// severalKeysNotes mentions each name that has several public keys, oldest first, in one place.
+// target identifies that place to unshare.
+func severalKeysNotes(keysByName grouping, target, place string) (notes []string) {
+	for _, name := range slices.Sorted(maps.Keys(keysByName)) {
+		var keys []string
+		for _, key := range keysByName[name] {
+			keys = append(keys, abbreviateKey(key))
+		}
+		if name != "" && len(keys) > 1 {
+			notes = append(notes, fmt.Sprintf(`%s has %d public keys in %s, and each is valid: %s; to remove the first, run "confman unshare %s %s"`,
+				name, len(keys), place, joinKeys(keys), target, shellQuote(keys[0])))
+		}
+	}
+	return notes
+}
+
 // adoptRecipients asks about the recipients that namespaces would lose with their first rule, and
 // adds a rule to rc for each one that the user keeps.
-func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretNamespace, after addressBook) error {
+func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretNamespace, after ruleIndex) error {
 	var undecided []string
 	for _, n := range namespaces {
 		next := after.recipientsOf(n.name, "")
@@ -199,7 +249,7 @@ func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretN
 			if err != nil {
 				return err
 			}
-			if rule := sharingRuleKey(n.name, cmp.Or(r.book.nameOf(key), abbreviateKey(key))); keep {
+			if rule := sharingRuleKey(n.name, cmp.Or(r.owners[key], abbreviateKey(key))); keep {
 				rc.lists[rule] = uniqueStrings(r.book.publicKeys(rule), rc.lists[rule], []string{key})
 			}
 		}
@@ -222,18 +272,18 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	}
 	rc := ruleChange{pattern: pattern, lists: map[string][]string{}}
 	var lost []string // from any rule
+	keys, _ := r.keysToRemove(name, nil)
 	for _, p := range splitPatterns(pattern) {
-		key := sharingRuleKey(p, name)
-		stored := r.book.publicKeys(key)
-		if rc.lists[key] = nil; key == alwaysRecipient {
-			rc.remove = r.keysToRemove(name, nil)
-			rc.lists[key] = withoutStrings(stored, rc.remove)
-		}
-		if len(rc.lists[key]) == len(stored) {
+		removed := rc.removeFromRules(r.book, p, name, keys)
+		if removed == nil {
 			return fmt.Errorf(`%s has no sharing rule for %s; "confman share" lists the rules, and "confman reseal" finishes a removal`, name, p)
 		}
-		lost = uniqueStrings(lost, withoutStrings(stored, rc.lists[key]))
+		lost = uniqueStrings(lost, removed)
 	}
+	if isKeyArgument(name) {
+		rc.retire(r, lost)
+	}
+	rc.isWrong = func(a access) bool { return a.isFormer() && (a.Fingerprint == "" || a.isAmong(lost)) }
 	namespaces, err := c.prepareRuleChange(ctx, r, rc)
 	if err != nil {
 		return err
@@ -249,6 +299,43 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	return c.applyRuleChange(ctx, r, rc, namespaces, fmt.Sprintf("remove the sharing rule for %s in %s?", name, pattern))
 }
 
+// removeFromRules removes the rule that a name has for a pattern. If name is a public key, or the
+// pattern is *, it removes keys from the pattern's rules instead. It returns the public keys removed.
+func (rc *ruleChange) removeFromRules(book addressBook, pattern, name string, keys []string) (removed []string) {
+	for _, rule := range book.allRules() {
+		rest := rule.keys
+		switch {
+		case rule.pattern != pattern:
+		case pattern != "*" && rule.name == name:
+			rest = nil
+		case pattern == "*" || isKeyArgument(name):
+			rest = withoutStrings(rule.keys, keys)
+		}
+		if len(rest) < len(rule.keys) {
+			rc.lists[sharingRuleKey(pattern, rule.name)] = rest
+			removed = append(removed, withoutStrings(rule.keys, rest)...)
+		}
+	}
+	if pattern == "*" {
+		rc.remove = keys
+	}
+	return removed
+}
+
+// retire removes those of the public keys that no rule lists any more from the names that have
+// another one. Otherwise the next share with such a name would readmit a replaced key.
+func (rc ruleChange) retire(r roster, keys []string) {
+	for _, rule := range r.book.withLists(rc.lists).allRules() {
+		keys = withoutStrings(keys, rule.keys)
+	}
+	for name := range r.book {
+		stored := r.book.publicKeys(name)
+		if rest := withoutStrings(stored, keys); isPersonalName(name) && 0 < len(rest) && len(rest) < len(stored) {
+			rc.lists[name] = rest
+		}
+	}
+}
+
 // prepareRuleChange checks that the server would accept a change, and returns the namespaces that it
 // concerns.
 func (c *cli) prepareRuleChange(ctx context.Context, r roster, rc ruleChange) ([]secretNamespace, error) {
@@ -260,8 +347,8 @@ func (c *cli) prepareRuleChange(ctx context.Context, r roster, rc ruleChange) ([
 
 // applyRuleChange stores rules after confirmation, and re-encrypts what it can.
 func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, namespaces []secretNamespace, question string) error {
-	after := r.book.withLists(rc.lists)
-	var plans []reencryption
+	before, after := r.book.index(), r.book.withLists(rc.lists).index()
+	var all, plans []reencryption
 	var errs []error
 	for _, n := range namespaces {
 		next := after.recipientsOf(n.name, "")
@@ -271,8 +358,11 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 			p, err = c.planManaged(ctx, r, n, next)
 		} else {
 			list := withoutStrings(uniqueStrings(n.knownRecipients(r.own), rc.add), rc.remove)
-			if err := checkRecipientList(strings.Join(list, " ")); err != nil {
-				return fmt.Errorf("nothing was changed: %s: %w", n.name, err)
+			if err := n.checkList(list); err != nil && !n.isListed(rc.remove) {
+				if rc.add != nil {
+					errs = append(errs, err)
+				}
+				continue
 			}
 			p, err = c.planReencryption(ctx, r, n.without(func(s storedSecret) bool {
 				return s.label.isExactly(n.name, list) || s.label.exists() && rc.add == nil && !s.label.mayInclude(rc.remove)
@@ -281,7 +371,7 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		if err != nil {
 			return err
 		}
-		if errs = append(errs, p.leftError()); len(p.values) > 0 {
+		if all = append(all, p); len(p.values) > 0 {
 			plans = append(plans, p)
 		}
 	}
@@ -290,7 +380,7 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		return err
 	}
 	for _, revert := range reverts {
-		errs = append(errs, revert.checkRuleChange(r.book, after, removal{plans: plans, keys: rc.remove}))
+		errs = append(errs, revert.checkRuleChange(before, after, removal{plans: plans, keys: rc.remove}))
 	}
 	if err := c.confirmReencryptions(ctx, plans, question); err != nil {
 		return err
@@ -299,10 +389,12 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 	if err != nil {
 		return err
 	}
+	result.dropNotes(codeLastRuleRemoved) // plans reset the lists
 	c.printResult(result)
 	for _, p := range plans {
 		errs = append(errs, c.applyReencryption(ctx, p))
 	}
+	errs = append(errs, c.checkFinished(ctx, rc.pattern, all, rc.isWrong))
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("the sharing rules apply to new values, but a recipient must run \"confman reseal %s\" for the rest:\n%w",
 			shellQuote(rc.pattern), err)
@@ -311,20 +403,23 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 }
 
 // checkRuleChange returns an error if a revert may restore a value that disregards new rules.
-func (revert revertedValues) checkRuleChange(before, after addressBook, m removal) error {
+func (revert revertedValues) checkRuleChange(before, after ruleIndex, m removal) error {
 	ns := revert.Namespace
 	next := after.recipientsOf(ns, "")
-	isManaged := next.Managed || before.recipientsOf(ns, "").Managed
+	isManaged := next.Managed || before.isManaged(ns)
 	for _, key := range slices.Sorted(maps.Keys(revert.earlier)) {
 		isOutdated := func(value *string) bool {
 			if !isManaged {
 				return m.keys != nil && m.isReadmittedBy(ns, key, value)
 			}
+			if key == recipientsKey {
+				return !next.Managed && len(withoutStrings(publicKeysIn(value), next.publicKeys())) > 0
+			}
 			return value != nil && isEncrypted(*value) && !readLabel(*value).isExactly(ns, next.publicKeys())
 		}
 		if !m.changes(ns, key) && slices.ContainsFunc(revert.earlier[key], isOutdated) {
-			return fmt.Errorf("%s: the revert of revision %d at %s may restore %s for the former recipients; reseal after it",
-				ns, revert.Revision, revert.localTime(), key)
+			return fmt.Errorf("%s: the revert of revision %d at %s may restore %s for the former recipients; "+
+				`reseal after it, or cancel it with "confman keep %[2]d"`, ns, revert.Revision, revert.localTime(), key)
 		}
 	}
 	return nil
@@ -349,8 +444,9 @@ func printRules(book addressBook, namespaces []secretNamespace) error {
 	for _, rule := range book.rules() {
 		names.add(rule.pattern, rule.name)
 	}
+	owners := book.names()
 	for _, key := range book.publicKeys(alwaysRecipient) {
-		names.add("*", cmp.Or(book.nameOf(key), abbreviateKey(key)))
+		names.add("*", cmp.Or(owners[key], abbreviateKey(key)))
 	}
 	for _, n := range namespaces {
 		for _, r := range n.sharing.Recipients {
@@ -388,7 +484,7 @@ func (c *secretsCmd) check(args []string) error { return checkPatterns(append(ar
 
 func (c *secretsCmd) run(ctx context.Context, args []string) error {
 	pattern := append(args, "*")[0]
-	secrets, err := c.listSecrets(ctx, pattern)
+	secrets, notes, err := c.listSecrets(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -400,7 +496,8 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	rows, counts := "", map[stableCode]int{}
+	var rows strings.Builder
+	counts := map[stableCode]int{}
 	for _, s := range secrets {
 		setAt, texts := "unknown", []string(nil)
 		if at, err := time.Parse(time.RFC3339, *cmp.Or(s.SetAt, new(""))); err == nil {
@@ -410,7 +507,7 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 			texts = append(texts, f.Text)
 			counts[f.Code]++
 		}
-		rows += fmt.Sprintf("%s\t%s\t%s\t%s\n", s.Namespace, s.Key, setAt, cmp.Or(strings.Join(texts, "; "), "-"))
+		fmt.Fprintf(&rows, "%s\t%s\t%s\t%s\n", s.Namespace, s.Key, setAt, cmp.Or(strings.Join(texts, "; "), "-"))
 	}
 	switch {
 	case len(secrets) == 0:
@@ -419,12 +516,13 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 		err = printJSONLines(secrets...)
 	default:
 		w := newTable("NAMESPACE\tKEY\tLAST SET\tNEEDS ATTENTION")
-		fmt.Fprint(w, rows)
+		fmt.Fprint(w, rows.String())
 		err = w.Flush()
 	}
 
+	printNotes(notes)
 	if strings.Contains(pattern, "*") && !user.caller().canEverywhere(reader) {
-		warnf("could not check the namespaces that your API key cannot read")
+		warnf(uncheckedNamespacesNote)
 	}
 	for _, code := range slices.Sorted(maps.Keys(counts)) {
 		warnf("%d secret(s) %s", counts[code], cmp.Or(findingAdvice[code], "need attention"))
@@ -435,10 +533,14 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 	return err
 }
 
+const uncheckedNamespacesNote = "could not check the namespaces that your API key cannot read"
+
 var findingAdvice = map[stableCode]string{
 	codeCannotDecrypt:    `lack a recipient; have one who can decrypt them run "confman reseal", or "confman share" for a key of "always"`,
 	codeRotate:           `must be rotated; change each at its source, then run "confman set NS -secret KEY"`,
 	codeUnnamedRecipient: `have a recipient without a name; unshare it, or run "confman set confman.names NAME=age1..."`,
 	codeForeign:          "belong to another namespace; copy them from there, set them again or delete them",
 	codeUnchecked:        `could not be checked, because they have no label; "confman reseal" adds one`,
+
+	codeInvalidRecipients: "have an invalid " + recipientsKey + "; correct it, or add a sharing rule",
 }

@@ -3,12 +3,16 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"math/rand/v2"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"filippo.io/age"
 	"github.com/go-json-experiment/json"
 )
 
@@ -53,7 +57,7 @@ func TestTeam(t *testing.T) {
 	// A new service needs no sharing.
 	ana.wantExit(0, "staging-1", "set cart-staging -secret DB_PASSWORD", "3 recipients")
 	ana.wantExit(0, "token-1", "set cart-staging -secret TOKEN")
-	ci.wantExit(0, "production-1", "set cart-production -secret DB_PASSWORD", "2 recipients", "you cannot decrypt")
+	ci.wantExit(0, "production-1", "set cart-production -secret DB_PASSWORD", "2 recipients", "readable only by prod-hosts, spare")
 	bo.wantExit(0, "", "get cart-staging DB_PASSWORD", "staging-1")
 	host.wantExit(0, "", "run cart-production -- printenv DB_PASSWORD", "production-1")
 	host.wantExit(1, "", "get cart-staging DB_PASSWORD")
@@ -137,9 +141,11 @@ func TestTeam(t *testing.T) {
 	// After a restore, the spare key decrypts everything, and the rules still hold.
 	restored := newCluster(t, 1)
 	first := restored.nodes[0]
-	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", n.backup(t, "").file)...); code != 0 {
+	code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", n.backup(t, "").file)...)
+	if code != 0 {
 		t.Fatalf("-restore: %s", stderr)
 	}
+	mustContain(t, stderr, "API keys that were revoked", "sharing rules that were removed", `"confman key"`, `"confman share"`)
 	restored.start()
 	spare.env = append(spare.env, "CONFMAN_URL="+first.url, "CONFMAN_KEY="+adminKey)
 	spare.wantExit(0, "", "get cart-staging -show", "DB_PASSWORD=staging-2", "TOKEN=token-2")
@@ -210,4 +216,414 @@ func TestAlwaysUnchecked(t *testing.T) {
 	s := newShell(t, sharingWriterKey, proxy)
 	s.newAgeKey("key")
 	s.wantExit(0, "hunter2", "set shop -secret K", "could not check that the recipients of shop")
+}
+
+// TestBadListStopsNobodyElse stores lists that released servers accepted. The longest is beyond what
+// the leader accepts now, so it goes into a backup.
+func TestBadListStopsNobodyElse(t *testing.T) {
+	t.Parallel()
+	key := func() string { return newIdentity(t).Recipient().String() }
+	ana, team := key(), key()
+	var words []string
+	for i := range 3 * maxRecipients {
+		words = append(words, fmt.Sprint("w", i))
+	}
+	secret := func(ns string) string {
+		recipients, _ := parseRecipients(team)
+		value, _ := encryptSecret(recipients, ns, "", "hunter2")
+		return value
+	}
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("long", recipientsKey, strings.Join(words, " ")+" "+ana+" "+team), setCommand("long", "K", secret("long")),
+		setCommand("comment", recipientsKey, team+" # Jürgensen"), setCommand("comment", "K", secret("comment")))
+	backup := filepath.Join(t.TempDir(), "backup")
+	writeFile(t, backup, string(serveGet(t, newReadOnlyServer(w), "/api/v1/backup?stale").body))
+	c := newCluster(t, 1)
+	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(c.nodes[0].args), "-restore", backup)...); code != 0 {
+		t.Fatalf("-restore: %s", stderr)
+	}
+	c.start()
+	n := c.leader()
+	s := newShell(t, adminKey, n)
+	s.wantExit(0, "", "set confman.names me="+s.newAgeKey("key")+" team="+team)
+	s.wantExit(0, "hunter2", "set shop -secret K")
+	s.wantExit(1, "", "share -y * ana "+ana, "nothing was changed in comment: entry 2")
+
+	s.wantExit(1, "", "secrets", "entry 2 of AGE_RECIPIENTS", "has 3002 entries", "2 secret(s) have an invalid AGE_RECIPIENTS")
+	s.wantExit(0, "", "secrets shop")
+	s.wantExit(0, "", "share comment", "comment: entry 2")
+	spare := key()
+	s.wantExit(1, "", "share -always -y * spare "+spare, "nothing was changed in comment", "nothing was changed in long")
+	s.wantExit(1, "", "reseal *", "nothing was changed in long")
+	if l := readLabel(n.get(t, "shop", "K").Value); !l.has(ana) || !l.has(spare) {
+		t.Errorf("shop was not shared: %+v", l)
+	}
+
+	// Ana is on the long list, so its secret concerns her. The other does not.
+	_, _, stderr := s.run("", "unshare", "-y", "*", "ana")
+	if !strings.Contains(stderr, "long: ana may still decrypt K") || strings.Contains(stderr, "comment: ana") {
+		t.Errorf("unshare: got %s", truncate(stderr, 2000))
+	}
+	if got := n.get(t, "long", recipientsKey).Value; got != team || readLabel(n.get(t, "shop", "K").Value).has(ana) {
+		t.Errorf("ana is still a recipient; the list is %s", truncate(got, 200))
+	}
+	s.wantExit(0, "", "share -y shop bo "+key())
+	s.wantExit(0, "", "unshare -y * bo")
+}
+
+// TestAccessModel checks what share, secrets and unshare report against what the private keys can
+// really decrypt, after random operations by three principals.
+func TestAccessModel(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	for range rounds(2, 40) {
+		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			m := newAccessModel(t, rng)
+			for range 24 {
+				m.step()
+			}
+			for _, person := range accessPeople {
+				m.offboard("owner", person)
+			}
+			m.check()
+		})
+	}
+}
+
+var (
+	accessNamespaces = []string{"billing", "shop-dev", "shop-prod"}
+	accessPatterns   = []string{"billing", "shop-dev", "shop-*", "*"}
+	accessPeople     = []string{"ana", "bo", "carl"}
+)
+
+// An accessModel holds every private key. It never reads a label, and uses none of the code that
+// works out recipients.
+type accessModel struct {
+	*testing.T
+	r      *rand.Rand
+	n      *node
+	shells map[string]*shell // by principal
+	keys   []personalKey     // the first is the spare key, and the second Carl's own
+
+	gone      map[string]bool // unshare '*' has succeeded, and nobody has granted access since
+	state     storeContents
+	checked   storeContents
+	revisions map[string][]string // by namespace
+	log       []string
+}
+
+type personalKey struct {
+	owner, public string
+	private       *age.X25519Identity
+}
+
+// A storeContents holds the entries of all namespaces, by namespace and key.
+type storeContents map[[2]string]entry
+
+// The owner and the admin are unrestricted, but only the owner has a private key: the spare one.
+var accessAPIKeys = map[string]string{
+	"owner": adminKey, "admin": adminKey, "carl": "model-carl-0123456789abcdef", "namer": "model-namer-0123456789abcdef",
+}
+
+func newAccessModel(t *testing.T, r *rand.Rand) *accessModel {
+	n := startCluster(t, 1,
+		withAPIKey(accessAPIKeys["carl"], "carl", "admin", "Namespaces", accessNamespaces[:2]),
+		withAPIKey(accessAPIKeys["namer"], "namer", "admin", "Namespaces", []string{namesNamespace})).leader()
+	m := &accessModel{T: t, r: r, n: n, shells: map[string]*shell{}, gone: map[string]bool{}, revisions: map[string][]string{}}
+	spare, carl, ana, bo := m.newKey("spare"), m.newKey("carl"), m.newKey("ana"), m.newKey("bo")
+	n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"spare":%[1]q,"carl":%q,"ana":%q,"bo":%q}`, spare, carl, ana, bo))
+	for name, apiKey := range accessAPIKeys {
+		s := newShell(t, apiKey, n)
+		s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=age.key", "VISUAL=sed -i -e s/^A=.*/A=edited/ -e /^AGE_/d")
+		m.shells[name] = s
+	}
+	writeFile(t, filepath.Join(m.shells["owner"].dir, "age.key"), m.keys[0].private.String())
+	writeFile(t, filepath.Join(m.shells["carl"].dir, "age.key"), m.keys[1].private.String())
+	if r.IntN(4) > 0 {
+		n.patch(t, namesNamespace, fmt.Sprintf(`{"...rule/billing/carl":%q,"...rule/shop-dev/ana":%q}`, carl, ana))
+	}
+	for _, ns := range accessNamespaces {
+		m.api("admin", "PATCH", ns+"?seal", fmt.Sprintf(`{"AGE_RECIPIENTS":"%s %s %s","A":"a","B":"b"}`, spare, ana, bo))
+	}
+	m.state = m.read()
+	return m
+}
+
+func (m *accessModel) newKey(owner string) (public string) {
+	id := newIdentity(m)
+	m.keys = append(m.keys, personalKey{owner, id.Recipient().String(), id})
+	return id.Recipient().String()
+}
+
+func (m *accessModel) pick(options ...string) string { return options[m.r.IntN(len(options))] }
+
+func (m *accessModel) keysOf(person string) (public []string) {
+	for _, k := range m.keys {
+		if k.owner == person {
+			public = append(public, k.public)
+		}
+	}
+	return public
+}
+
+func (m *accessModel) cli(principal string, args ...string) (code int, stdout, stderr string) {
+	code, stdout, stderr = m.shells[principal].run(fmt.Sprint("value-", len(m.log)), args...)
+	m.log = append(m.log, fmt.Sprintf("%s: confman %s: exit %d\n%s", principal, strings.Join(args, " "), code, stderr))
+	if code > 1 {
+		m.fail("unexpected exit code")
+	}
+	return code, stdout, stderr
+}
+
+func (m *accessModel) api(principal, method, path, body string) {
+	resp := mustDo(m, method, m.n.url+"/api/v1/config/"+path, accessAPIKeys[principal], body)
+	m.log = append(m.log, fmt.Sprintf("%s: %s %s %s: %d\n", principal, method, path, body, resp.status))
+	if resp.status >= 500 {
+		m.fail("got %v", resp)
+	}
+}
+
+func (m *accessModel) fail(format string, args ...any) {
+	m.Helper()
+	var owners []string
+	for _, k := range m.keys {
+		owners = append(owners, k.owner+"="+k.public)
+	}
+	m.Fatalf("%s, with the keys %s, after:\n%s", fmt.Sprintf(format, args...), owners, strings.Join(m.log, ""))
+}
+
+// step performs one random operation, and checks the result.
+func (m *accessModel) step() {
+	who, ns := m.pick("owner", "owner", "admin", "carl"), m.pick(accessNamespaces...)
+	if who == "carl" {
+		ns = m.pick(accessNamespaces[:2]...)
+	}
+	admin, pattern, person, secret := m.pick("owner", "admin"), m.pick(accessPatterns...), m.pick(accessPeople...), m.pick("A", "B")
+	key, spare := m.pick(m.keysOf(person)...), m.keys[0].public
+	revert := m.pick("", "", "2s")
+	write := func(principal string, args ...string) {
+		if revert != "" {
+			args = append(args, "-revert", revert)
+		}
+		m.cli(principal, args...)
+	}
+	if who == "carl" && m.state[[2]string{ns, recipientsKey}].Value == "" { // a first secret adds its author
+		delete(m.gone, "carl")
+	}
+
+	isGrant, isRestore := false, false
+	switch m.r.IntN(20) {
+	case 0:
+		m.cli(admin, "share", "-always", "-y", pattern, person, key)
+		isGrant = true
+	case 1:
+		m.api(m.pick("admin", "namer"), "PUT", namesNamespace+"/"+sharingRuleKey(pattern, person)+"?raw", spare+" "+key)
+		isGrant = true
+	case 2:
+		m.cli(admin, "unshare", "-always", "-y", pattern, m.pick(person, key))
+	case 3:
+		m.api("admin", "DELETE", namesNamespace+"/"+sharingRuleKey(m.pick(accessPatterns[:3]...), person), "")
+	case 4:
+		write(who, "set", ns, recipientsKey+"="+spare+" "+key)
+		isGrant = true
+	case 5: // see what unshare does when its own list is no change
+		m.api(who, "PUT", ns+"/"+recipientsKey+"?raw&revert=2s", spare)
+		m.offboard("owner", person)
+	case 6:
+		m.cli(who, "share", "-y", m.pick(ns, "*"), person, key)
+		isGrant = true
+	case 7:
+		m.cli(who, "unshare", "-y", ns, person)
+	case 8: // a new key, and perhaps another name for the old one
+		write("namer", "set", namesNamespace, person+"="+m.newKey(person), "other="+m.pick(key, key, spare))
+		if m.r.IntN(2) == 0 {
+			m.offboard("owner", person)
+		}
+	case 9: // a rollover
+		next := m.newKey(person)
+		m.api("namer", "PUT", namesNamespace+"/"+person+"?raw", key+" "+next)
+		m.cli(admin, "share", "-always", "-y", pattern, person, next)
+		m.cli(admin, "unshare", "-always", "-y", pattern, key)
+		isGrant = true
+	case 10:
+		write(who, "set", ns, "-secret", secret)
+	case 11:
+		m.api(who, "PUT", ns+"/"+secret+"?raw&seal"+m.pick("", "&revert=2s"), "sealed")
+	case 12:
+		write(who, "rm", ns, m.pick(secret, recipientsKey))
+	case 13:
+		m.cli(who, "edit", ns)
+	case 14:
+		file := m.pick(ns, namesNamespace) + ".env"
+		writeFile(m, filepath.Join(m.shells[admin].dir, file), "spare="+spare+"\n")
+		m.cli(admin, "apply", "-y", "-delete", file)
+	case 15:
+		from := m.pick(accessNamespaces...)
+		if isRestore = m.r.IntN(2) == 0; isRestore {
+			from += "@" + m.pick(m.revisions[from]...)
+		}
+		if m.r.IntN(2) == 0 {
+			write(who, "copy", "-y", from, ns, secret)
+		} else {
+			m.api(who, "PATCH", ns+"?from="+from, "")
+		}
+	case 16:
+		if ns = m.pick(ns, ns, namesNamespace); m.r.IntN(2) == 0 {
+			write(admin, "undo", "-y", ns, m.pick(m.revisions[ns]...))
+		} else {
+			m.api(admin, "PUT", ns+m.pick("?undo=", "?from="+ns+"@")+m.pick(m.revisions[ns]...), "")
+		}
+		isRestore = true
+	case 17:
+		m.cli(who, "reseal", "-y", m.pick(ns, "*"))
+	default:
+		m.offboard(admin, person)
+	}
+
+	if m.state = m.read(); isGrant {
+		delete(m.gone, person)
+	}
+	if isRestore {
+		maps.DeleteFunc(m.gone, func(person string, _ bool) bool { return m.exposure(person) != "" })
+	}
+	m.check()
+}
+
+// offboard runs unshare '*', and if that succeeds, waits for the pending reverts.
+func (m *accessModel) offboard(admin, person string) {
+	if code, _, _ := m.cli(admin, "unshare", "-y", "*", person); code != 0 {
+		return
+	}
+	m.gone[person] = true
+	eventually(m, waitTimeout, func() error {
+		if pending := m.n.listAll(m, "/api/v1/reverts", nil); len(pending) > 0 {
+			return fmt.Errorf("pending reverts: %s", pending)
+		}
+		return nil
+	})
+}
+
+// read returns the current entries.
+func (m *accessModel) read() storeContents {
+	state := storeContents{}
+	for _, ns := range append([]string{namesNamespace}, accessNamespaces...) {
+		for _, item := range m.n.listAll(m, "/api/v1/config/"+ns, nil) {
+			var e entry
+			if err := json.Unmarshal(item, &e); err != nil {
+				m.Fatal(err)
+			}
+			state[[2]string{ns, e.Key}] = e
+			m.revisions[ns] = append(withoutStrings(m.revisions[ns], []string{fmt.Sprint(e.Revision)}), fmt.Sprint(e.Revision))
+		}
+	}
+	return state
+}
+
+// canDecrypt returns the public keys whose private keys decrypt a value, sorted.
+func (m *accessModel) canDecrypt(value string) (public []string) {
+	for _, k := range m.keys {
+		if _, ok := openWith(k.private, value); ok {
+			public = append(public, k.public)
+		}
+	}
+	return slices.Sorted(slices.Values(public))
+}
+
+// intended returns the public keys that the manual says are the recipients of a namespace, sorted.
+func (m *accessModel) intended(ns string) []string {
+	list, ruled := m.state[[2]string{ns, recipientsKey}].Value, ""
+	for at, e := range m.state {
+		if parts := strings.Split(at[1], "/"); at[0] == namesNamespace && len(parts) == 3 {
+			if matches, _ := filepath.Match(parts[1], ns); matches {
+				ruled += " " + e.Value
+			}
+		}
+	}
+	if ruled != "" || list == "" {
+		list = ruled + " " + m.state[[2]string{namesNamespace, alwaysRecipient}].Value
+	}
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(list)))
+}
+
+// exposure returns a secret that a person can decrypt, or a list or a rule that would let them decrypt
+// a later one. It returns "" if there is none.
+func (m *accessModel) exposure(person string) string {
+	for at, e := range m.state {
+		grants := at[1] == recipientsKey || at[1] == alwaysRecipient || strings.HasPrefix(at[1], "...rule/")
+		if containsAny(m.canDecrypt(e.Value), m.keysOf(person)) || grants && containsAny(strings.Fields(e.Value), m.keysOf(person)) {
+			return at[0] + "/" + at[1]
+		}
+	}
+	return ""
+}
+
+// check compares the answers of share and secrets with the truth.
+func (m *accessModel) check() {
+	var ns, rows, warnings, report string
+	var code int
+	for isStable := false; !isStable; isStable = maps.Equal(m.state, m.read()) { // a revert may fire meanwhile
+		m.state = m.read()
+		for person := range m.gone {
+			if where := m.exposure(person); where != "" {
+				m.fail("%s was removed, but has access through %s", person, where)
+			}
+		}
+		if maps.Equal(m.state, m.checked) {
+			return
+		}
+		ns = m.pick(accessNamespaces...)
+		_, rows, warnings = m.shells["admin"].run("", "share", ns)
+		code, report, _ = m.shells["admin"].run("", "secrets", "-json")
+	}
+	m.checked = m.state
+
+	findings, wantCode := map[[2]string]int{}, 0
+	for line := range strings.Lines(report) {
+		var s secretStatus
+		if err := json.Unmarshal([]byte(line), &s); err != nil {
+			m.fail("secrets printed %s: %v", line, err)
+		}
+		var claimed []string
+		for _, k := range m.keys {
+			if slices.ContainsFunc(s.Access, func(a access) bool { return a.CanDecrypt && strings.HasSuffix(k.public, a.Abbreviation[3:]) }) {
+				claimed = append(claimed, k.public)
+			}
+		}
+		at := [2]string{s.Namespace, s.Key}
+		if actual := m.canDecrypt(m.state[at].Value); !slices.Equal(slices.Sorted(slices.Values(claimed)), actual) {
+			m.fail("secrets printed %s, but %s can decrypt it", line, actual)
+		}
+		findings[at], wantCode = len(s.Findings), max(wantCode, min(len(s.Findings), 1))
+	}
+	if code != wantCode {
+		m.fail("secrets exited with %d after printing %s", code, report)
+	}
+
+	for at, e := range m.state {
+		if !isEncrypted(e.Value) {
+			continue
+		}
+		actual, intended := m.canDecrypt(e.Value), m.intended(at[0])
+		if findings[at] == 0 && !slices.Equal(actual, intended) {
+			m.fail("secrets has no finding for %s, which %s can decrypt instead of %s", at, actual, intended)
+		}
+		for _, key := range actual {
+			isInRow := slices.Contains(intended, key) && m.isNamedIn(rows, key)
+			if at[0] == ns && !isInRow && !strings.Contains(rows+warnings, key[len(key)-8:]) {
+				m.fail("share %s omits %s, which can decrypt %s:\n%s%s", ns, key, at[1], rows, warnings)
+			}
+		}
+	}
+}
+
+// isNamedIn reports whether the output of share has one of the current names of a public key.
+func (m *accessModel) isNamedIn(rows, key string) bool {
+	for at, e := range m.state {
+		if at[0] == namesNamespace && strings.Contains(e.Value, key) && strings.Contains(rows, " "+filepath.Base(at[1])) {
+			return true
+		}
+	}
+	return false
 }

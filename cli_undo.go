@@ -82,6 +82,7 @@ func (c *undoCmd) run(ctx context.Context, args []string) error {
 		changes = append(changes, ch)
 	}
 	warnSkipped(skipped)
+	errs = append(errs, checkPlaintextSkipped(w, &preview))
 	if !n.sharing.Managed {
 		c.printNewNotes(preview.Notes...)
 		if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
@@ -116,7 +117,9 @@ func (c *undoCmd) undoReencrypted(ctx context.Context, n secretNamespace, s stor
 		return &change{Key: s.Key}, nil
 	case err != nil:
 		return nil, err
-	case !isEncrypted(old.Value) || isSameSecret(old.Value, s.Value):
+	case !isEncrypted(old.Value):
+		return nil, errors.New("its old value was plaintext; " + restoreAsSecretAdvice(reference{n.name, fmt.Sprint(undone.Revision - 1)}, s.Key))
+	case isSameSecret(old.Value, s.Value):
 		return nil, nil
 	}
 	keys := n.sharing.publicKeys()
@@ -153,6 +156,17 @@ func reencryptOld(old entry, keys []string) (*string, error) {
 	}
 	secret, err := encryptWithLabel(recipients, l.reencrypted(old.Namespace, keys), plaintext)
 	return &secret, err
+}
+
+// checkPlaintextSkipped returns an error if an undo leaves secrets alone because their old values were
+// plaintext. The error takes the place of the server's note in the preview.
+func checkPlaintextSkipped(w writeRequest, preview *writeResult) error {
+	i := slices.IndexFunc(preview.Coded, func(note codedNote) bool { return note.Code == codePlaintextSkipped })
+	if i < 0 || w.undo == "" && !w.replace {
+		return nil
+	}
+	preview.dropNotes(codePlaintextSkipped)
+	return errors.New(preview.Coded[i].Text)
 }
 
 func warnSkipped(keys []string) {
@@ -225,6 +239,7 @@ func (c *undoCmd) restore(ctx context.Context, past reference, names []string) e
 func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question string) error {
 	var starts []string
 	var version namespaceVersion
+	var skipped []error
 	for start := ""; starts == nil || start != ""; {
 		w.start = &start
 		preview, err := c.preview(ctx, w)
@@ -235,6 +250,7 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 			version = preview.version
 			w.from = version.pin(w.from)
 		}
+		skipped = append(skipped, checkPlaintextSkipped(w, &preview))
 		printNotes(preview.Notes)
 		printDiff(preview.Items...)
 		if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
@@ -260,7 +276,7 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 		c.printResult(writeResult{Revision: result.Revision, Changed: result.Changed})
 		w.ifMatch = &result.version // a concurrent write would shift the batch boundaries
 	}
-	return nil
+	return errors.Join(skipped...)
 }
 
 // countChangesSince counts, for a prompt, the revisions after past that changed any of keys, or any
@@ -509,8 +525,8 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 				d.Key, w.from.ns, l.ns)
 		}
 		if isEncrypted(old.Value) && targetKey != old.Key && targetKey != envName(old.Key) {
-			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[2]s"`,
-				d.Key, old.Key, w.ns)
+			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[4]s"`,
+				d.Key, old.Key, w.ns, shellQuote(old.Key))
 		} else if isEncrypted(old.Value) && old.Value != value {
 			replaced = append(replaced, old.Key)
 		}
@@ -566,6 +582,7 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 		warnf("%s inherits the recipients %s", w.ns, r.describeAll(recipients.publicKeys()))
 	}
 	if recipients.isManaged {
+		recipients.warnGains(previous)
 		return patch, nil
 	}
 	listNS := w.ns

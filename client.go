@@ -384,6 +384,15 @@ type writeResult struct {
 	revertsAt time.Time // zero unless a revert is scheduled
 }
 
+// dropNotes removes the notes with these codes, which the command reports in its own way.
+func (r *writeResult) dropNotes(codes ...stableCode) {
+	for _, note := range r.Coded {
+		if slices.Contains(codes, note.Code) {
+			r.Notes = withoutStrings(r.Notes, []string{note.Text})
+		}
+	}
+}
+
 // writeSettings is how every command changes settings.
 func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result writeResult, err error) {
 	if w.ifMatch != nil {
@@ -576,12 +585,17 @@ func (c *apiClient) getRecipients(ctx context.Context, ns string) (recipientList
 }
 
 // listSecrets returns the readable secrets in the namespaces that match comma-separated patterns.
-func (c *apiClient) listSecrets(ctx context.Context, pattern string) ([]secretStatus, error) {
-	secrets, err := collect(listItems[secretStatus](ctx, c, newGetRequest("/api/v1/secrets", "namespaces", pattern), linearizable))
-	if isNotFound(err) {
-		return nil, errOldServer
+func (c *apiClient) listSecrets(ctx context.Context, pattern string) (secrets []secretStatus, notes []string, _ error) {
+	for p, err := range listPages[secretStatus](ctx, c, newGetRequest("/api/v1/secrets", "namespaces", pattern), linearizable) {
+		if isNotFound(err) {
+			return nil, nil, errOldServer
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		secrets, notes = append(secrets, p.Items...), p.Notes
 	}
-	return secrets, err
+	return secrets, notes, nil
 }
 
 func (c *apiClient) listPendingReverts(ctx context.Context) ([]pendingRevert, error) {

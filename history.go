@@ -326,16 +326,16 @@ func (s *server) undo(c *request) error {
 			return nil, extras, err
 		}
 		singleKey := len(changes)+len(extras.Left)+len(redacted) == 1
-		changes, extras.Notes = v.skipDeclassified(c.ns, changes)
-		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
 		before := reference{c.ns, fmt.Sprint(rev - 1)}
+		changes = v.skipDeclassified(before, changes, &extras)
+		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
 		var notes []string
 		if !singleKey { // undoing a change to only the recipient list is clearly intended
 			advice := fmt.Sprintf(`run "confman undo %s %s" to restore it`, before, recipientsKey)
 			changes, notes = v.skipRecipients(c.ns, c.ns, changes, advice)
 		}
 		extras.Notes = append(extras.Notes, notes...)
-		extras.addCopiedSecrets(c.ns, before, changes)
+		extras.addNotes(c.restoredSecretNotes(v, before, changes))
 		return changes, extras, nil
 	})
 }
@@ -438,15 +438,15 @@ func (s *server) copyFrom(c *request) error {
 		}
 		changes = slices.DeleteFunc(changes, func(ch change) bool { return isOverridden(ch.Key) })
 
-		var declassified []string
 		if source.ns == c.ns {
-			changes, declassified = v.skipDeclassified(c.ns, changes)
+			changes = v.skipDeclassified(reference{c.ns, fmt.Sprint(rev)}, changes, &extras)
 		}
+		var notes []string
 		if keys == nil {
-			changes, extras.Notes = v.skipRecipients(c.ns, source.ns, changes, "name it explicitly to change it")
+			changes, notes = v.skipRecipients(c.ns, source.ns, changes, "name it explicitly to change it")
 		}
-		extras.Notes = slices.Concat(extras.Notes, declassified, redactedNotes(slices.DeleteFunc(redacted, isOverridden)))
-		extras.addCopiedSecrets(c.ns, source, changes)
+		extras.Notes = slices.Concat(notes, extras.Notes, redactedNotes(slices.DeleteFunc(redacted, isOverridden)))
+		extras.addNotes(c.restoredSecretNotes(v, source, changes))
 		extras.addNote(codeOverrideIgnored, unknown,
 			fmt.Sprintf("ignored the overrides of keys that %s does not have: %s; check the spelling", source, joinKeys(unknown)))
 		ignored := slices.Sorted(maps.Keys(unread))
@@ -586,35 +586,24 @@ func (v *view) skipRecipients(ns, source string, changes []change, advice string
 }
 
 // skipDeclassified removes the changes that would replace a secret with a plaintext value, so that a
-// rollback never exposes a password again.
-func (v *view) skipDeclassified(ns string, changes []change) (rest []change, notes []string) {
+// rollback to the state past never exposes a password again.
+func (v *view) skipDeclassified(past reference, changes []change, extras *responseExtras) (rest []change) {
 	var skipped []string
 	for _, ch := range changes {
-		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(ns, ch.Key)) {
+		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(past.ns, ch.Key)) {
 			skipped = append(skipped, ch.Key)
 			continue
 		}
 		rest = append(rest, ch)
 	}
 	if skipped != nil {
-		notes = []string{truncate(strings.Join(skipped, ", "), 500) + ": skipped, because a secret would revert to plaintext"}
+		extras.addNote(codePlaintextSkipped, skipped, fmt.Sprintf(`%s: skipped, because a secret would revert to plaintext; %s`,
+			truncate(strings.Join(skipped, ", "), 500), restoreAsSecretAdvice(past, skipped[0])))
 	}
-	return rest, notes
+	return rest
 }
 
-// addCopiedSecrets adds a note that lists the secrets among changes, if any. They are still
-// encrypted for the recipients of source, who may differ from the current recipients of ns.
-func (e *responseExtras) addCopiedSecrets(ns string, source reference, changes []change) {
-	var secrets []string
-	for _, ch := range changes {
-		if ch.Value != nil && isEncrypted(*ch.Value) {
-			secrets = append(secrets, ch.Key)
-		}
-	}
-	advice := fmt.Sprintf(`if %s has different recipients now, run "confman reseal %[1]s"`, ns)
-	if source.ns != ns {
-		advice = fmt.Sprintf(`to re-encrypt for %s, one of them must run "confman copy %s %[1]s KEY..."`, ns, source.ns)
-	}
-	e.addNote(codeSecretsCopied, secrets,
-		fmt.Sprintf("encrypted for the recipients of %s: %s; %s", source, truncate(strings.Join(secrets, ", "), 500), advice))
+// restoreAsSecretAdvice explains how to give a secret the plaintext value that it had in the past.
+func restoreAsSecretAdvice(past reference, key string) string {
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %[2]s"`, past, shellQuote(key), past.ns)
 }

@@ -167,6 +167,8 @@ type server struct {
 
 	sharingInDoubt atomic.Bool // a change to the sharing rules has timed out, and may still be applied
 
+	lastDirectory atomic.Pointer[directory] // see server.directory
+
 	streams   watchLimiter  // counts open long polls and event streams
 	backups   chan struct{} // semaphore for backups in progress
 	documents documentGate

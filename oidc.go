@@ -178,7 +178,7 @@ func proveLogin(ring *keyRing, i issuerConfig, claims tokenClaims) (proof loginP
 		return proof, errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
 	case keys == nil:
 		return proof, errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,
-			name, claims.describe(ring.claimNames(i.Name)), i.Name)
+			name, claims.describe(ring.claimNames(i.Name)), shellQuote(i.Name))
 	}
 	for _, k := range keys {
 		proof.add(k.Claims)

@@ -7,7 +7,8 @@
 //
 // A namespace that a rule other than "always" matches is managed: its recipients are exactly the
 // keys of its rules and of "always", which sharing.go enforces. Any other has those in its
-// AGE_RECIPIENTS. The CLI and the server share this file.
+// AGE_RECIPIENTS. audience.check compares them with the label of a secret, and is the one answer to
+// "who can decrypt this?". The CLI and the server share this file.
 
 package main
 
@@ -70,12 +71,47 @@ func (b addressBook) names() map[string]string {
 	return names
 }
 
-// nameOf returns the name of a public key, or "" if it has none.
-func (b addressBook) nameOf(key string) string { return b.names()[key] }
-
 const abbreviatedKeyLen = 8
 
-func abbreviateKey(key string) string { return "..." + key[max(0, len(key)-abbreviatedKeyLen):] }
+// abbreviateKey returns the end of a public key, or of whatever else a writer has put on a list.
+func abbreviateKey(key string) string {
+	return "..." + strings.ToValidUTF8(key[max(0, len(key)-abbreviatedKeyLen):], "")
+}
+
+// maxRecipients limits the entries of a list of public keys.
+const maxRecipients = 1000
+
+// isKeyList reports whether a setting holds public keys.
+func isKeyList(ns, key string) bool { return key == recipientsKey || ns == namesNamespace }
+
+// publicKeysIn returns the public keys in a value of the audit log. A redacted value has none.
+func publicKeysIn(value *string) []string {
+	if value == nil || *value == redactionPlaceholder {
+		return nil
+	}
+	return splitRecipients(*value)
+}
+
+func isPublicKey(key string) bool {
+	_, err := parseRecipients(key)
+	return err == nil
+}
+
+// usableKeys returns the public keys among the entries of a list, up to maxRecipients. The error
+// explains why that is not all of them.
+func usableKeys(list []string) (keys []string, err error) {
+	if len(list) > maxRecipients {
+		err = fmt.Errorf("%s has %d entries, over the limit of %d", recipientsKey, len(list), maxRecipients)
+	} else if _, err = parseRecipients(strings.Join(list, " ")); err == nil {
+		return list, nil
+	}
+	for _, key := range list {
+		if len(keys) < maxRecipients && strings.HasPrefix(key, "age1") && isPublicKey(key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys, err
+}
 
 // sharingRulePrefix starts the key of a sharing rule. Released clients reserve names with this prefix.
 const sharingRulePrefix = "...rule/"
@@ -102,6 +138,14 @@ type sharingRule struct {
 func parseSharingRule(key, value string) sharingRule {
 	pattern, name, _ := strings.Cut(strings.TrimPrefix(key, sharingRulePrefix), "/")
 	return sharingRule{pattern, name, splitRecipients(value)}
+}
+
+// ownerName returns the name to which a key of confman.names gives its public keys.
+func ownerName(key string) string {
+	if isSharingRule(key) {
+		return parseSharingRule(key, "").name
+	}
+	return key
 }
 
 // rules returns the rules other than "always", sorted by pattern and name.
@@ -137,15 +181,41 @@ type recipient struct {
 	Rules     []string `json:"rules"` // the patterns of the rules that list it
 }
 
+// A ruleIndex finds the sharing rules of a namespace. Build it once for many namespaces.
+type ruleIndex struct {
+	all       []sharingRule    // as from allRules
+	exact     map[string][]int // by namespace, the positions of the rules without a wildcard
+	wildcards []int
+	always    []string
+}
+
+func (b addressBook) index() ruleIndex {
+	x := ruleIndex{all: b.allRules(), exact: map[string][]int{}, always: uniqueStrings(b.publicKeys(alwaysRecipient))}
+	for i, r := range x.all {
+		if strings.Contains(r.pattern, "*") {
+			x.wildcards = append(x.wildcards, i)
+		} else {
+			x.exact[r.pattern] = append(x.exact[r.pattern], i)
+		}
+	}
+	return x
+}
+
 // recipientsOf returns the recipients of a namespace, without names. list is its AGE_RECIPIENTS.
-func (b addressBook) recipientsOf(ns, list string) recipientList {
-	l := recipientList{Always: uniqueStrings(b.publicKeys(alwaysRecipient))}
+func (x ruleIndex) recipientsOf(ns, list string) recipientList {
+	matching := slices.Clone(x.exact[ns])
+	for _, i := range x.wildcards {
+		if matchWildcard(x.all[i].pattern, ns) {
+			matching = append(matching, i)
+		}
+	}
+	slices.Sort(matching)
+
+	l := recipientList{Always: slices.Clone(x.always)}
 	var keys []string
 	rules := map[string][]string{}
-	for _, r := range b.allRules() {
-		if !matchWildcard(r.pattern, ns) {
-			continue
-		}
+	for _, i := range matching {
+		r := x.all[i]
 		l.Managed = l.Managed || r.pattern != "*"
 		for _, key := range r.keys {
 			keys, rules[key] = append(keys, key), uniqueStrings(rules[key], []string{r.pattern})
@@ -159,6 +229,9 @@ func (b addressBook) recipientsOf(ns, list string) recipientList {
 	}
 	return l
 }
+
+// isManaged reports whether a rule other than "always" matches a namespace.
+func (x ruleIndex) isManaged(ns string) bool { return x.recipientsOf(ns, "").Managed }
 
 func (l recipientList) publicKeys() (keys []string) {
 	for _, r := range l.Recipients {
@@ -174,6 +247,36 @@ type secretStatus struct {
 	Revision  uint64    `json:"revision"`
 	SetAt     *string   `json:"setAt"` // when the value was set, according to its label; null if unknown
 	Findings  []finding `json:"findings"`
+	Access    []access  `json:"access,omitzero"` // empty without a label; nil from the previous release
+}
+
+func (s secretStatus) has(code stableCode) bool {
+	return slices.ContainsFunc(s.Findings, func(f finding) bool { return f.Code == code })
+}
+
+// An access describes a public key that should be able to decrypt a secret, or can by its label.
+type access struct {
+	Fingerprint  string `json:"fingerprint"`  // in hex; empty for a recipient that the label omits
+	Abbreviation string `json:"abbreviation"` // empty if the public key is unknown to the caller
+	Name         string `json:"name"`         // its current name, or else its last one, if known
+	IsRecipient  bool   `json:"recipient"`
+	CanDecrypt   bool   `json:"canDecrypt"`
+}
+
+func (a access) isFormer() bool  { return a.CanDecrypt && !a.IsRecipient }
+func (a access) isMissing() bool { return a.IsRecipient && !a.CanDecrypt }
+
+// isAmong reports whether a describes one of the public keys.
+func (a access) isAmong(keys []string) bool {
+	return slices.ContainsFunc(keys, func(key string) bool { return fingerprintOf(key).String() == a.Fingerprint })
+}
+
+// String always includes the abbreviated key, because a writer can give a key any name.
+func (a access) String() string {
+	if a.Name != "" {
+		return fmt.Sprintf("%s (%s)", a.Name, a.Abbreviation)
+	}
+	return cmp.Or(a.Abbreviation, "an unknown public key")
 }
 
 // A finding is something to know about a secret. All but codeUnchecked need attention.
@@ -189,66 +292,135 @@ const (
 	codeUnnamedRecipient stableCode = "unnamed-recipient"
 	codeForeign          stableCode = "foreign"
 	codeUnchecked        stableCode = "unchecked"
+
+	codeInvalidRecipients stableCode = "invalid-recipients"
 )
 
-// findings compares the label of a secret in ns with the recipients l. names maps every known
-// public key to its name, or to "" if it must not be shown.
-func (l recipientList) findings(ns string, secret label, names map[keyFingerprint]string) (found []finding) {
+// A keyOwner is what a caller may know about the public key with a fingerprint.
+type keyOwner struct {
+	publicKey, name string // empty if unknown or not to be shown
+	isNamed         bool   // it has a name now, shown or not; otherwise name is a former one
+}
+
+// An ownerLookup identifies a public key. With orFormer, it also searches the history.
+type ownerLookup func(f keyFingerprint, orFormer bool) keyOwner
+
+// An audience is who should be able to decrypt the secrets of a namespace.
+type audience struct {
+	ns         string
+	wanted     []string // the recipients, followed by the other public keys of "always"
+	recipients int      // how many of wanted are recipients
+	listErr    error    // why some entries of the list are not in wanted
+	ownerOf    ownerLookup
+}
+
+func (l recipientList) audience(ns string, ownerOf ownerLookup) audience {
+	keys, err := usableKeys(l.publicKeys())
+	always, _ := usableKeys(l.Always)
+	return audience{ns, uniqueStrings(keys, always), len(keys), err, ownerOf}
+}
+
+// check compares the label of a secret with the audience.
+func (a audience) check(secret label) (all []access, found []finding) {
+	labelled := map[keyFingerprint]bool{}
+	for _, f := range secret.recipients {
+		labelled[f] = true
+	}
+	all = []access{}
+	var missing, former, unnamed []string
+	for i, key := range a.wanted {
+		f := fingerprintOf(key)
+		owner := a.ownerOf(f, false)
+		item := access{f.String(), abbreviateKey(key), owner.name, i < a.recipients, labelled[f]}
+		if !item.CanDecrypt {
+			missing = append(missing, cmp.Or(item.Name, item.Abbreviation))
+		}
+		if item.isFormer() {
+			former = append(former, cmp.Or(item.Name, "a former recipient"))
+		}
+		if item.IsRecipient && !owner.isNamed {
+			unnamed = append(unnamed, item.Abbreviation)
+		}
+		if secret.exists() {
+			all = append(all, item)
+		}
+	}
+	for _, f := range secret.outside(a.wanted) {
+		owner := a.ownerOf(f, true)
+		item := access{Fingerprint: f.String(), Name: owner.name, CanDecrypt: true}
+		if owner.publicKey != "" {
+			item.Abbreviation = abbreviateKey(owner.publicKey)
+		}
+		if all = append(all, item); !owner.isNamed {
+			owner.name = ""
+		}
+		former = append(former, cmp.Or(owner.name, "a former recipient"))
+	}
+	hidden := secret.stanzas - a.recipients
+	if secret.exists() {
+		hidden = secret.stanzas - len(secret.recipients)
+		all = append(all, slices.Repeat([]access{{CanDecrypt: true}}, max(0, hidden))...)
+	}
+
 	add := func(code stableCode, format string, args ...any) {
 		found = append(found, finding{code, fmt.Sprintf(format, args...)})
 	}
-	describe := func(keys []string) string {
-		var described []string
-		for _, key := range keys {
-			described = append(described, cmp.Or(names[fingerprintOf(key)], abbreviateKey(key)))
-		}
-		return strings.Join(uniqueStrings(described), ", ")
-	}
-	keys := l.publicKeys()
-	wanted := uniqueStrings(keys, l.Always)
-	if secret.isForeign(ns) {
+	join := func(names []string) string { return joinKeys(uniqueStrings(names)) }
+	if secret.isForeign(a.ns) {
 		add(codeForeign, "labelled for %s", secret.ns)
 	}
-
-	missing := secret.missing(wanted)
-	switch {
-	case secret.exists() && len(missing) > 0:
-		add(codeCannotDecrypt, "%s cannot decrypt it", describe(missing))
-	case !secret.exists() && secret.stanzas < len(wanted):
-		add(codeCannotDecrypt, "only %d of %d recipients can decrypt it", secret.stanzas, len(wanted))
+	if a.listErr != nil {
+		add(codeInvalidRecipients, "%v", a.listErr)
 	}
-
-	var former []string
-	for _, f := range secret.outside(keys) {
-		former = append(former, cmp.Or(names[f], "a former recipient"))
+	switch {
+	case secret.exists() && missing != nil:
+		add(codeCannotDecrypt, "%s cannot decrypt it", join(missing))
+	case !secret.exists() && secret.stanzas < len(a.wanted):
+		add(codeCannotDecrypt, "only %d of %d recipients can decrypt it", secret.stanzas, len(a.wanted))
 	}
 	switch {
 	case former != nil:
-		add(codeRotate, "rotate: %s can still decrypt it", strings.Join(uniqueStrings(former), ", "))
-	case secret.exists() && secret.stanzas > len(secret.recipients), !secret.exists() && secret.stanzas > len(keys):
+		add(codeRotate, "rotate: %s can still decrypt it", join(former))
+	case hidden > 0:
 		add(codeRotate, "rotate: an unknown public key can decrypt it")
 	case secret.mustRotate:
 		add(codeRotate, "rotate: a former recipient could decrypt this value")
 	}
-
-	unnamed := slices.DeleteFunc(keys, func(key string) bool {
-		_, isNamed := names[fingerprintOf(key)]
-		return isNamed
-	})
-	if len(unnamed) > 0 {
-		add(codeUnnamedRecipient, "no name for %s", describe(unnamed))
+	if unnamed != nil {
+		add(codeUnnamedRecipient, "no name for %s", join(unnamed))
 	}
 	if !secret.exists() {
 		add(codeUnchecked, "recipients not checked: it has no label")
 	}
-	return found
+	return all, found
+}
+
+// A grouping collects the names of secrets under what there is to report about them.
+type grouping map[string][]string
+
+func (g grouping) add(text, name string) { g[text] = append(g[text], name) }
+
+// lines returns one line per text, formatted from the text and its names.
+func (g grouping) lines(format string) (lines []string) {
+	for _, text := range slices.Sorted(maps.Keys(g)) {
+		lines = append(lines, fmt.Sprintf(format, text, truncate(strings.Join(slices.Sorted(slices.Values(g[text])), ", "), 500)))
+	}
+	return lines
+}
+
+// names returns the names under all texts, sorted.
+func (g grouping) names() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(g))...))))
 }
 
 // uniqueStrings concatenates lists and keeps the first occurrence of each string.
 func uniqueStrings(lists ...[]string) (unique []string) {
-	for _, s := range slices.Concat(lists...) {
-		if !slices.Contains(unique, s) {
-			unique = append(unique, s)
+	seen := map[string]bool{}
+	for _, list := range lists {
+		for _, s := range list {
+			if !seen[s] {
+				unique, seen[s] = append(unique, s), true
+			}
 		}
 	}
 	return unique

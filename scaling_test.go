@@ -37,6 +37,9 @@ func BenchmarkScaling(b *testing.B) {
 		{"apply-without-rule/values", 200, prepareApply("")},
 		{"apply-one-file/other-keys", 10_000, prepareApplyOne},
 		{"share/other-keys", 10_000, prepareShare},
+		{"share-list/ruled-namespaces", 100, prepareRuled("share")},
+		{"unshare/ruled-namespaces", 100, prepareRuled("unshare", "*", "ana", "-y")},
+		{"secrets/ruled-namespaces", 100, prepareRuled("secrets")},
 		{"set/keys", 10_000, prepareSet},
 		{"log-key/events", 20_000, prepareHistory("log", "web", "A")},
 		{"undo/events", 20_000, prepareHistory("undo", "web", "2", "-y")},
@@ -211,6 +214,25 @@ func prepareShare(b *testing.B, size int) func() time.Duration {
 	}
 }
 
+// prepareRuled runs a command on namespaces that each have a secret, and a rule with its own key.
+func prepareRuled(args ...string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, s, _ := newScalingShell(b)
+		var rules []string
+		for i := range size {
+			rules = append(rules, fmt.Sprintf(`"...rule/ns%d/host%[1]d":"%s"`, i, newIdentity(b).Recipient()))
+		}
+		n.patch(b, namesNamespace, "{"+strings.Join(rules, ",")+"}")
+		for i := range size {
+			n.request(b, "PATCH", fmt.Sprintf("/api/v1/config/ns%d?seal", i), `{"K":"v"}`)
+		}
+		return func() time.Duration {
+			n.put(b, namesNamespace, "ana", newIdentity(b).Recipient().String())
+			return s.timeCommand("", args...)
+		}
+	}
+}
+
 func prepareSet(b *testing.B, size int) func() time.Duration {
 	n, s, _ := newScalingShell(b)
 	n.fillKeys(b, "web", size, "v")
@@ -272,6 +294,11 @@ func TestScalingAllocations(t *testing.T) {
 			temporary[i].RevertsAt = 1
 		}
 		ts.apply(temporary...)
+		rules := &command{Op: opPatch, NS: namesNamespace}
+		for i := range size {
+			rules.Changes = append(rules.Changes, change{fmt.Sprintf("...rule/ns%06d/hosts", i), new(fmt.Sprint("age1", i)), "string"})
+		}
+		ts.apply(&command{Op: opShare}, rules)
 
 		s := newReadOnlyServer(ts)
 		inStore := func(f func(*view)) func() {
@@ -281,6 +308,9 @@ func TestScalingAllocations(t *testing.T) {
 		for name, job := range map[string]func(){
 			"log of a key": func() {
 				s.ServeHTTP(httptest.NewRecorder(), newAdminRequest(t.Context(), "/api/v1/audit/web?stale&key=a"))
+			},
+			"recipients of a namespace": func() {
+				s.ServeHTTP(httptest.NewRecorder(), newAdminRequest(t.Context(), "/api/v1/namespaces/ns000001/recipients?stale"))
 			},
 			"undo": inStore(func(v *view) { v.undoChanges("web", 2) }),
 			"restore a key": inStore(func(v *view) {

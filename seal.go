@@ -206,7 +206,7 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		}
 	}
 	err = c.s.store.view(func(v *view) error {
-		switch current := v.recipientsOf(c.ns); {
+		switch current := c.s.recipientsOf(v, c.ns); {
 		case current.Managed:
 			list = strings.Join(current.publicKeys(), " ")
 		case list == "":

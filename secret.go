@@ -7,6 +7,7 @@ package main
 import (
 	"cmp"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -61,9 +62,9 @@ func parseRecipients(list string) (recipients []age.Recipient, err error) {
 	}
 	for i, key := range splitRecipients(list) {
 		r, err := age.ParseRecipients(strings.NewReader(key))
-		if plugin := pluginRecipient.FindStringSubmatch(key); err != nil && plugin != nil {
-			return nil, fmt.Errorf(`entry %d of %s needs the age plugin %s, which is not supported; `+
-				`generate a key with "confman -keygen age"`, i+1, recipientsKey, plugin[1])
+		if kind := unsupportedKeyKind(key); err != nil && kind != "" {
+			return nil, fmt.Errorf(`entry %d of %s %s, which is not supported; generate a key with "confman -keygen age"`,
+				i+1, recipientsKey, kind)
 		}
 		if err != nil {
 			return nil, fmt.Errorf(`entry %d of %s is not an age public key (age1...); "confman -keygen age" prints yours`,
@@ -72,6 +73,18 @@ func parseRecipients(list string) (recipients []age.Recipient, err error) {
 		recipients = append(recipients, r...)
 	}
 	return recipients, nil
+}
+
+// unsupportedKeyKind describes a public key that the age tool accepts and Confman does not. The text
+// follows the key in a sentence, and is empty for any other key.
+func unsupportedKeyKind(key string) string {
+	if plugin := pluginRecipient.FindStringSubmatch(key); plugin != nil && plugin[1] != "pq" {
+		return "needs the age plugin " + plugin[1]
+	}
+	if strings.HasPrefix(key, "ssh-") {
+		return "is an SSH key"
+	}
+	return ""
 }
 
 // pluginRecipient matches a public key that requires an age plugin, such as age1yubikey1....
@@ -391,6 +404,8 @@ const (
 )
 
 type keyFingerprint [fingerprintSize]byte
+
+func (f keyFingerprint) String() string { return hex.EncodeToString(f[:]) }
 
 func fingerprintOf(publicKey string) keyFingerprint {
 	sum := sha256.Sum256([]byte(publicKey))

@@ -252,7 +252,7 @@ func (l loginResult) userKey(old *apiKey, digest string, matched []requiredClaim
 		return nil, errConflict.errorf("an API key named %s already exists; an admin must remove it before you can sign in", l.Name)
 	}
 	if old != nil && !l.isFor(old) {
-		return nil, errConflict.errorf(`%s belongs to a different account; ask an admin to run "confman key rm %s"`, l.Name, l.Name)
+		return nil, errConflict.errorf(`%s belongs to a different account; ask an admin to run "confman key rm %s"`, l.Name, shellQuote(l.Name))
 	}
 	key := &apiKey{Name: l.Name, User: &oidcUser{matched}}
 	key.keyPolicy = keyPolicy{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: subject}

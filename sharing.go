@@ -3,6 +3,7 @@
 //   - A new secret in a managed namespace is labelled for that namespace and for exactly the
 //     recipients that its rules have at that point of the log.
 //   - Only an unrestricted admin changes a rule, or "always" while a rule exists.
+//   - No write adds a credential to a list of public keys, or lengthens one beyond maxRecipients.
 //   - A store that has a rule has a format that older binaries refuse.
 //
 // Every write to a key passes through guardSharing, except the firing of a revert. That restores a
@@ -19,6 +20,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 
 	"filippo.io/age/armor"
 	"github.com/go-json-experiment/json"
@@ -43,9 +45,87 @@ func (v *view) sharingRules() addressBook {
 // no other op reaches it, which TestOnlyShareActivatesRules checks.
 func (v *view) enforcesSharing() bool { return v.format() >= ops[opShare].format }
 
+// A directory is confman.names at one revision, parsed. It is never modified.
+type directory struct {
+	revision   uint64
+	isEnforced bool
+	rules      ruleIndex
+	owners     map[keyFingerprint]keyOwner // of the public keys that have a name
+	inRules    map[keyFingerprint]bool
+}
+
+func (v *view) directory() *directory {
+	book := v.sharingRules()
+	d := &directory{v.namesRevision(), v.enforcesSharing(), book.index(), map[keyFingerprint]keyOwner{}, map[keyFingerprint]bool{}}
+	for _, key := range book.allPublicKeys() {
+		d.inRules[fingerprintOf(key)] = true
+	}
+	for r := range v.entries(namesNamespace, "", "") {
+		if isPersonalName(r.name()) {
+			book[r.name()] = *r.entry()
+		}
+	}
+	for key, name := range book.names() {
+		d.owners[fingerprintOf(key)] = keyOwner{key, name, true}
+	}
+	return d
+}
+
+func (v *view) namesRevision() uint64 {
+	if n := v.namespace(namesNamespace); n.exists() {
+		return n.Revision
+	}
+	return 0
+}
+
+// directory returns v.directory(), which it caches, because commands ask about one namespace after
+// another.
+func (s *server) directory(v *view) *directory {
+	d := s.lastDirectory.Load()
+	if d == nil || d.revision != v.namesRevision() || d.isEnforced != v.enforcesSharing() {
+		d = v.directory()
+		s.lastDirectory.Store(d)
+	}
+	return d
+}
+
 // recipientsOf returns the recipients of a namespace, without names.
-func (v *view) recipientsOf(ns string) recipientList {
-	return v.sharingRules().recipientsOf(ns, v.valueOrEmpty(ns, recipientsKey))
+func (s *server) recipientsOf(v *view, ns string) recipientList {
+	return s.directory(v).rules.recipientsOf(ns, v.valueOrEmpty(ns, recipientsKey))
+}
+
+// maxNameEvents limits the search for former names.
+const maxNameEvents = 10_000
+
+// keyOwners returns a function that identifies public keys while v is open. A caller who may not read
+// confman.names learns only about the keys of rules.
+func (c *request) keyOwners(v *view) ownerLookup {
+	d, mayRead := c.s.directory(v), c.caller.can(reader, namesNamespace)
+	former := sync.OnceValue(func() map[keyFingerprint]keyOwner {
+		owners, count := map[keyFingerprint]keyOwner{}, 0
+		for record := range v.eventsBackward(namesNamespace, revisionEnd(v.appliedState().Revision)) {
+			e := record.event()
+			keys := publicKeysIn(e.OldValue)
+			for _, key := range keys[:min(len(keys), maxRecipients)] {
+				if f := fingerprintOf(key); owners[f].name == "" && isPersonalName(ownerName(e.Key)) {
+					owners[f] = keyOwner{publicKey: key, name: ownerName(e.Key)}
+				}
+			}
+			if count++; count == maxNameEvents {
+				break
+			}
+		}
+		return owners
+	})
+	return func(f keyFingerprint, orFormer bool) keyOwner {
+		switch owner := d.owners[f]; {
+		case !mayRead && !d.inRules[f]:
+			return keyOwner{isNamed: owner.isNamed}
+		case owner.isNamed || !orFormer || !mayRead || v.namespace(namesNamespace) == nil:
+			return owner
+		}
+		return former()[f]
+	}
 }
 
 // decidesRecipients reports whether a key of confman.names is a rule or "always".
@@ -53,22 +133,55 @@ func decidesRecipients(key string) bool { return key == alwaysRecipient || isSha
 
 func (ch change) isSecret() bool { return ch.Value != nil && isEncrypted(*ch.Value) }
 
+// checkKeyLists rejects a write that adds a credential to a list of public keys, or lengthens one
+// beyond the limit. It accepts other invalid entries, as released servers do.
+func (s *server) checkKeyLists(c *request, cmd *command) error {
+	for _, ch := range cmd.Changes {
+		if ch.Value == nil || !isKeyList(cmd.NS, ch.Key) || ch.Key != recipientsKey && ch.isSecret() {
+			continue
+		}
+		entries := splitRecipients(*ch.Value)
+		hasCredential := c.hideCredentials(ch.Key+" "+*ch.Value) != ch.Key+" "+*ch.Value
+		if !hasCredential && len(entries) <= maxRecipients {
+			continue
+		}
+		// A list that is already stored must remain editable, or nobody could be removed from it.
+		if err := s.awaitReadIndex(c, noBarrier); err != nil {
+			return err
+		}
+		old, err := inView(s.store, func(v *view) []string { return splitRecipients(v.valueOrEmpty(cmd.NS, ch.Key)) })
+		switch {
+		case err != nil:
+			return err
+		case hasCredential && len(withoutStrings(entries, old)) > 0:
+			return errInvalidValue.quotef(`%s in %s would hold a private key or an API key, so nothing was changed; `+
+				`use the public key (age1...) that "confman -keygen age" prints`, truncate(c.hideCredentials(ch.Key), 100), cmd.NS)
+		case len(entries) > max(len(old), maxRecipients):
+			return errInvalidValue.quotef("%s would have %d entries, over the limit of %d public keys", truncate(ch.Key, 100), len(entries), maxRecipients)
+		}
+	}
+	return nil
+}
+
 // guardSharing checks a command against the sharing rules, and keeps them from changing until the
 // caller passes the command's error to done. It may add a change of AGE_RECIPIENTS to cmd.
-func (s *server) guardSharing(c *request, cmd *command) (notes []string, done func(error), err error) {
+func (s *server) guardSharing(c *request, cmd *command) (notes responseExtras, done func(error), err error) {
+	if err := s.checkKeyLists(c, cmd); err != nil {
+		return notes, nil, err
+	}
 	mode := sharedLock
 	if cmd.NS == namesNamespace && slices.ContainsFunc(cmd.Changes, func(ch change) bool { return decidesRecipients(ch.Key) }) {
 		mode = exclusiveLock
 	} else if !slices.ContainsFunc(cmd.Changes, change.isSecret) {
-		return nil, func(error) {}, nil
+		return notes, func(error) {}, nil
 	}
 	unlock, err := s.node.namespaces.lock(sharingRulePrefix, mode, c.deadline()) // no namespace has this name
 	if err != nil {
-		return nil, nil, err
+		return notes, nil, err
 	}
 	if notes, err = s.checkSharing(c, cmd); err != nil {
 		unlock()
-		return nil, nil, err
+		return notes, nil, err
 	}
 	return notes, func(err error) {
 		if mode == exclusiveLock && errors.Is(err, errOutcomeUnknown) {
@@ -79,9 +192,9 @@ func (s *server) guardSharing(c *request, cmd *command) (notes []string, done fu
 }
 
 // checkSharing is guardSharing for a caller that holds the lock.
-func (s *server) checkSharing(c *request, cmd *command) (notes []string, err error) {
+func (s *server) checkSharing(c *request, cmd *command) (notes responseExtras, err error) {
 	if err := s.awaitReadIndex(c, s.sharingInDoubt.Load()); err != nil {
-		return nil, err
+		return notes, err
 	}
 	s.sharingInDoubt.Store(false)
 	isFirstRule := false
@@ -90,8 +203,10 @@ func (s *server) checkSharing(c *request, cmd *command) (notes []string, err err
 			if isFirstRule, err = v.checkRuleChanges(c.caller, cmd); err != nil {
 				return err
 			}
+			notes = v.lastRuleNote(cmd.Changes)
 		}
-		notes, err = c.checkRecipients(v, cmd)
+		copied, err := c.checkRecipients(v, cmd)
+		notes.Notes = append(notes.Notes, copied...)
 		return err
 	})
 	switch {
@@ -153,6 +268,34 @@ func (v *view) checkRuleChanges(who caller, cmd *command) (isFirst bool, err err
 	return true, nil
 }
 
+// lastRuleNote warns if changes to confman.names leave a namespace without a rule. The leader can
+// neither refuse that nor reset the namespace's list: released clients delete the rule, and then
+// replace the list on the condition that the namespace has not changed.
+func (v *view) lastRuleNote(changes []change) (notes responseExtras) {
+	book := v.sharingRules()
+	var removed, orphaned []string
+	for _, ch := range changes {
+		if _, exists := book[ch.Key]; exists && ch.Value == nil && isSharingRule(ch.Key) {
+			removed = append(removed, ch.Key)
+		}
+	}
+	if removed == nil {
+		return notes
+	}
+	before, after := book.index(), book.with(changes).index()
+	for n := range v.namespaces("", "") {
+		if before.isManaged(n.Path) && !after.isManaged(n.Path) {
+			orphaned = append(orphaned, n.Path)
+		}
+	}
+	if orphaned != nil {
+		notes.addNote(codeLastRuleRemoved, removed, fmt.Sprintf(`no sharing rule is left for %s, so its old %s decides who can `+
+			`decrypt new secrets; run "confman share %[3]s", and "confman unshare %[3]s NAME" for each who must not`,
+			joinFirst(orphaned, 10), recipientsKey, orphaned[0]))
+	}
+	return notes
+}
+
 // validateRules returns an error unless a secret can be encrypted for every possible namespace.
 func (b addressBook) validateRules() error {
 	for _, r := range b.rules() {
@@ -197,7 +340,7 @@ func patternsOverlap(a, b string) bool {
 // checkRecipients rejects the new secrets of cmd unless they are labelled for the recipients of its
 // namespace, if that is managed. Older clients encrypt to AGE_RECIPIENTS, so it refreshes that too.
 func (c *request) checkRecipients(v *view, cmd *command) (notes []string, err error) {
-	recipients := v.recipientsOf(cmd.NS)
+	recipients := c.s.recipientsOf(v, cmd.NS)
 	if !recipients.Managed {
 		return nil, nil
 	}
@@ -247,24 +390,61 @@ func (c *request) checkRecipients(v *view, cmd *command) (notes []string, err er
 	return nil, nil
 }
 
-// recipientNames returns the names of all public keys that have one. If the caller may not read
-// confman.names, only the keys of rules keep theirs, and the others have "".
-func (v *view) recipientNames(who caller) map[keyFingerprint]string {
-	book := v.sharingRules()
-	inRules := book.allPublicKeys()
-	for r := range v.entries(namesNamespace, "", "") {
-		if isPersonalName(r.name()) {
-			book[r.name()] = *r.entry()
+// restoredSecretNotes describes the ciphertexts that changes take unchanged from source: who can
+// decrypt them without being a recipient of the request's namespace, and which recipients cannot.
+func (c *request) restoredSecretNotes(v *view, source reference, changes []change) (notes responseExtras) {
+	if !slices.ContainsFunc(changes, change.isSecret) {
+		return notes
+	}
+	list := v.valueOrEmpty(c.ns, recipientsKey)
+	if i := slices.IndexFunc(changes, func(ch change) bool { return ch.Key == recipientsKey }); i >= 0 {
+		list = *cmp.Or(changes[i].Value, new(""))
+	}
+	intended := c.s.directory(v).rules.recipientsOf(c.ns, list).audience(c.ns, c.keyOwners(v))
+
+	var secrets, unlabelled []string
+	gained, lost := grouping{}, grouping{}
+	for _, ch := range changes {
+		if !ch.isSecret() {
+			continue
+		}
+		l := readLabel(*ch.Value)
+		if secrets = append(secrets, ch.Key); !l.exists() {
+			unlabelled = append(unlabelled, ch.Key)
+		}
+		all, _ := intended.check(l)
+		gained.add(describeAccess(all, access.isFormer), ch.Key)
+		lost.add(describeAccess(all, access.isMissing), ch.Key)
+	}
+	delete(gained, "")
+	delete(lost, "")
+
+	text := fmt.Sprintf("encrypted for the recipients of %s: %s", source, truncate(strings.Join(secrets, ", "), 500))
+	switch {
+	case source.ns != c.ns:
+		text += fmt.Sprintf(`; to re-encrypt for %s, one of them must run "confman copy %s %[1]s KEY..."`, c.ns, source.ns)
+	case len(gained)+len(lost)+len(unlabelled) > 0:
+		text += fmt.Sprintf(`; to re-encrypt for the current ones, run "confman reseal %s"`, c.ns)
+	default:
+		text = "restoring secrets whose recipients have not changed: " + truncate(strings.Join(secrets, ", "), 500)
+	}
+	notes.addNote(codeSecretsCopied, secrets, text)
+	notes.addNote(codeAccessGained, gained.names(),
+		strings.Join(limitMessages(gained.lines("%s can decrypt %s after this change, without being a recipient")), "; "))
+	notes.addNote(codeAccessLost, lost.names(), strings.Join(limitMessages(lost.lines("%s cannot decrypt %s after this change")), "; "))
+	notes.addNote(codeUnlabelled, unlabelled, "former recipients may be able to decrypt these secrets, which have no label: "+joinKeys(unlabelled))
+	return notes
+}
+
+// describeAccess lists the public keys that satisfy a condition.
+func describeAccess(all []access, selected func(access) bool) string {
+	var names []string
+	for _, a := range all {
+		if selected(a) {
+			names = append(names, a.String())
 		}
 	}
-	names := map[keyFingerprint]string{}
-	for key, name := range book.names() {
-		if !who.can(reader, namesNamespace) && !slices.Contains(inRules, key) {
-			name = ""
-		}
-		names[fingerprintOf(key)] = name
-	}
-	return names
+	return joinKeys(uniqueStrings(names))
 }
 
 // getRecipients responds with the recipients of a namespace, which need not exist.
@@ -275,17 +455,13 @@ func (s *server) getRecipients(c *request) error {
 	}
 	var list recipientList
 	err = s.viewFresh(c, fresh, func(v *view) error {
-		list = v.recipientsOf(c.ns)
+		list = s.recipientsOf(v, c.ns)
 		// A private key may have been pasted into "always", which the caller may be unable to read.
-		isInvalid := func(key string) bool {
-			_, err := parseRecipients(key)
-			return err != nil
-		}
-		list.Always = slices.DeleteFunc(list.Always, isInvalid)
-		list.Recipients = slices.DeleteFunc(list.Recipients, func(r recipient) bool { return r.Rules != nil && isInvalid(r.PublicKey) })
-		names := v.recipientNames(c.caller)
+		list.Always, _ = usableKeys(list.Always)
+		list.Recipients = slices.DeleteFunc(list.Recipients, func(r recipient) bool { return r.Rules != nil && !isPublicKey(r.PublicKey) })
+		ownerOf := c.keyOwners(v)
 		for i, r := range list.Recipients {
-			list.Recipients[i].Name = names[fingerprintOf(r.PublicKey)]
+			list.Recipients[i].Name = ownerOf(fingerprintOf(r.PublicKey), false).name
 		}
 		return nil
 	})
@@ -303,7 +479,11 @@ func (s *server) listSecrets(c *request) error {
 		return errBadRequest.errorf("namespaces must be a comma-separated list of namespaces or patterns such as *-production")
 	}
 	return s.sendList(c, 'e', 1000, 10000, func(v *view, p *page) {
-		rules, names := v.sharingRules(), v.recipientNames(c.caller)
+		ownerOf := c.keyOwners(v)
+		if rules := s.directory(v).rules; len(rules.all) == 1 && rules.always != nil {
+			p.extras.addNote(codeAlwaysUnprotected, []string{alwaysRecipient}, fmt.Sprintf(`any writer of %s can change `+
+				`the sharing rule for * until another rule exists; add one with "confman share -always PATTERN NAME"`, namesNamespace))
+		}
 		fromNS, fromKey, _ := strings.Cut(p.from, "/")
 		for n := range v.namespaces("", fromNS) {
 			if !selected.match(n.Path) || !c.caller.can(reader, n.Path) {
@@ -312,13 +492,14 @@ func (s *server) listSecrets(c *request) error {
 			if n.Path != fromNS {
 				fromKey = ""
 			}
-			recipients := rules.recipientsOf(n.Path, v.valueOrEmpty(n.Path, recipientsKey))
+			intended := sync.OnceValue(func() audience { return s.recipientsOf(v, n.Path).audience(n.Path, ownerOf) })
 			for r := range v.entries(n.Path, "", fromKey) {
 				if !bytes.Contains(r.json, []byte(armor.Header)) || !isEncrypted(r.entry().Value) {
 					continue
 				}
 				l := readLabel(r.entry().Value)
-				item := secretStatus{n.Path, r.name(), r.rev, nil, recipients.findings(n.Path, l, names)}
+				item := secretStatus{Namespace: n.Path, Key: r.name(), Revision: r.rev}
+				item.Access, item.Findings = intended().check(l)
 				if !l.setAt.IsZero() {
 					item.SetAt = new(formatTime(l.setAt.UnixNano()))
 				}

@@ -301,7 +301,7 @@ func TestEarlierRulesStayInert(t *testing.T) {
 		ts.st.view(func(v *view) error {
 			_, err := v.checkRuleChanges(caller{grants: []grant{{Role: "admin"}}}, setCommand(namesNamespace, "...rule/dev/ana", key))
 			isExpected := err == nil && wantErr == "" || err != nil && wantErr != "" && strings.Contains(asProblem(err).detail, wantErr)
-			if managed := v.recipientsOf("prod").Managed; managed != wantManaged || !isExpected {
+			if managed := v.directory().rules.isManaged("prod"); managed != wantManaged || !isExpected {
 				t.Errorf("got managed %v and error %v, want %v and %q", managed, err, wantManaged, wantErr)
 			}
 			return nil
@@ -324,7 +324,7 @@ func TestOnlyShareActivatesRules(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		managed, err := inView(ts.st, func(v *view) bool { return v.recipientsOf("prod").Managed })
+		managed, err := inView(ts.st, func(v *view) bool { return v.directory().rules.isManaged("prod") })
 		if err != nil || managed != (name == opShare) {
 			t.Errorf("op %s, format %d: got managed %v and error %v; if another op raises the format this far, "+
 				"enforcesSharing needs its own record of opShare, also for stores of format 4", name, op.format, managed, err)
@@ -437,4 +437,88 @@ func TestBarrierAfterUnknownRuleWrite(t *testing.T) {
 	if !needsBarrier(secret, nil) {
 		t.Error("a secret was checked against rules that may still change")
 	}
+}
+
+// TestKeyListGuards tries each way to store a credential or too many entries in a list.
+func TestKeyListGuards(t *testing.T) {
+	s := newSharingTest(t, 1)
+	private, long := newIdentity(t).String(), strings.Repeat("w ", maxRecipients)+s.host
+	for _, target := range [][2]string{{namesNamespace, "ana"}, {"prod", recipientsKey}} {
+		for _, value := range []string{private, s.host + " " + strings.ToLower(private), generateAPIKey(), long} {
+			for _, w := range everyWrite(target[0], target[1], value) {
+				if strings.Contains(w.path, "from=") {
+					continue // dev cannot hold the value either
+				}
+				if body := s.want(422, adminKey, w.method, w.path, w.body); strings.Contains(body, value) {
+					t.Errorf("the error quotes the value: %s", body)
+				}
+			}
+		}
+	}
+	s.n.put(t, "dev", "ana", private)
+	s.want(422, adminKey, "PATCH", "config/"+namesNamespace+"?from=dev", "")
+	s.want(422, adminKey, "PUT", "config/"+namesNamespace+"/"+private+"?raw", s.host)
+	s.want(201, adminKey, "PUT", "config/prod/"+recipientsKey+"?raw", long[2:])
+	s.want(200, adminKey, "PUT", "config/prod/"+recipientsKey+"?raw", s.host+" # Jürgensen")
+}
+
+func TestCommentHidesCredentials(t *testing.T) {
+	s := newSharingTest(t, 1)
+	for i, credential := range []string{newIdentity(t).String(), generateAPIKey(), sharingWriterKey} {
+		body := s.want(200, sharingWriterKey, "PATCH", "config/dev?revert=1h&comment=for+"+credential, fmt.Sprintf(`{"A":%d}`, i))
+		mustContain(t, body, "which is not stored")
+		if got := s.n.lastEvent(t, "dev").Comment; got != "for (hidden key)" {
+			t.Errorf("got the comment %q", got)
+		}
+		if err := checkTextAbsent(credential, s.n.data); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// TestSharingNotes checks the notes from which the web UI reports.
+func TestSharingNotes(t *testing.T) {
+	s := newSharingTest(t, 1)
+	wantNotes := func(method, path, body, codes string, phrases ...string) {
+		t.Helper()
+		var extras responseExtras
+		response := s.want(200, adminKey, method, path, body)
+		json.Unmarshal([]byte(response), &extras)
+		var got []string
+		for _, note := range extras.Coded {
+			got = append(got, fmt.Sprint(note.Code, note.Keys))
+		}
+		if strings.Join(got, " ") != codes {
+			t.Errorf("%s %s: got the notes %s, want %s", method, path, got, codes)
+		}
+		mustContain(t, response, phrases...)
+	}
+	const names = "config/" + namesNamespace
+	s.n.put(t, namesNamespace, alwaysRecipient, s.spare)
+	wantNotes("GET", "secrets", "", "always-unprotected[always]")
+	unlabelled := s.n.put(t, "prod", "K", s.encrypt("", []string{s.spare})).Revision
+	s.n.patch(t, namesNamespace, fmt.Sprintf(`{"...rule/prod/ana":%q,"...rule/unused/ana":%[1]q}`, s.writer))
+	wantNotes("GET", "secrets", "", "")
+
+	restore := func(revision uint64) string { return fmt.Sprint("config/prod?dry-run&from=prod@", revision) }
+	shared := s.n.put(t, "prod", "K", s.encrypt("prod", []string{s.writer, s.spare})).Revision
+	s.want(200, adminKey, "PUT", "config/prod/K?raw&seal", "new")
+	wantNotes("PUT", restore(shared), "", "secrets-copied[K]", "have not changed")
+	wantNotes("PUT", restore(unlabelled), "", "secrets-copied[K] unlabelled[K]")
+
+	wantNotes("PATCH", names, fmt.Sprintf(`{"...rule/prod/ana":null,"...rule/unused/ana":null,"...rule/pro*/hosts":%q}`, s.host), "")
+	wantNotes("PUT", restore(shared), "", "secrets-copied[K] access-gained[K] access-lost[K]",
+		"ana ("+abbreviateKey(s.writer)+") can decrypt K", "hosts ("+abbreviateKey(s.host)+") cannot decrypt K", "confman reseal prod")
+
+	// A former name is only for readers of confman.names.
+	limited := "limited-0123456789abcdefghij"
+	s.c.configure(withAPIKey(limited, "limited", "reader", "Namespaces", []string{"prod"}))
+	s.n.reload()
+	mustContain(t, s.want(200, adminKey, "GET", "secrets", ""), `"name":"ana","recipient":false,"canDecrypt":true`)
+	mustContain(t, s.want(200, limited, "GET", "secrets", ""), `"abbreviation":"","name":"","recipient":false,"canDecrypt":true`)
+
+	const rule = "...rule/pro*/hosts"
+	wantNotes("PATCH", names+"?dry-run", `{"`+rule+`":null}`, "last-rule-removed["+rule+"]", "confman unshare prod NAME")
+	wantNotes("DELETE", names+"/"+rule+"?dry-run", "", "last-rule-removed["+rule+"]")
+	mustContain(t, s.n.request(t, "DELETE", "/api/v1/"+names+"/"+rule, "").header.Get("Confman-Note"), "no sharing rule is left for prod")
 }

@@ -100,7 +100,7 @@ func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error
 	cmd.Actor = c.caller.principal
 	cmd.Source = c.clientAddr()
 	cmd.CorrelationID = c.id
-	cmd.Comment = c.opts.comment
+	cmd.Comment = c.hideCredentials(c.opts.comment) // a comment cannot be redacted
 	if c.opts.revertAfter != 0 {
 		cmd.RevertsAt = s.node.clock.now().Add(c.opts.revertAfter).UnixNano()
 	}
@@ -133,11 +133,14 @@ func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error
 		return nil, err
 	}
 	defer func() { done(err) }()
-	notes = append(notes, sharingNotes...)
+	if cmd.Comment != c.opts.comment {
+		notes = append(notes, "the comment contains a private key or an API key, which is not stored")
+	}
 	clashes, err := s.clashNotes(cmd)
 	if err != nil {
 		return nil, err
 	}
+	clashes.addNotes(sharingNotes)
 	if c.opts.dryRun {
 		res, err := s.dryRun(c, cmd, notes)
 		if err == nil {
@@ -436,6 +439,11 @@ func (c *request) sendWriteResult(op opName, res *result, extras responseExtras)
 		}
 		return c.sendJSON(res.putStatus(), body)
 	case opDelete:
+		for _, note := range extras.Coded {
+			if note.Code == codeLastRuleRemoved { // this response has no body
+				c.w.Header().Set("Confman-Note", note.Text)
+			}
+		}
 		return c.sendNoContent(http.StatusNoContent)
 	}
 	return c.sendJSON(http.StatusOK, struct {
