@@ -327,7 +327,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"share", "list the recipients of every namespace, and the sharing rules"},
 			{"share -always '*-dev' ana age1...", "add a sharing rule, for later namespaces too"},
-			{"share shop ana age1...", `add ana, who ran "confman -keygen age"`},
+			{"share shop ana age1...", `without rules: add ana, who ran "confman -keygen age"`},
 			{"share 'shop-*' ana", "add a known recipient to several namespaces"},
 		},
 		args:     arity{0, unlimited},
@@ -339,10 +339,11 @@ var commands = []subcommand{
 		name:    "unshare",
 		group:   groupSecrets,
 		summary: "Remove a recipient and re-encrypt the secrets",
-		usage:   []string{"[-always] PATTERN NAME [flags]"},
+		usage:   []string{"[-always] PATTERN NAME|PUBLIC-KEY [flags]"},
 		examples: []example{
 			{"unshare '*' ana", "remove ana and her sharing rules; she can still decrypt old revisions"},
 			{"unshare -always '*-dev' ana", "remove one sharing rule"},
+			{"unshare -always '*-production' age1...", "remove a replaced public key from a rule"},
 		},
 		args:     arity{2, 2},
 		shared:   yesFlag | commentFlag,

@@ -712,8 +712,13 @@ func (c *cli) loadAccess(ctx context.Context, pattern string) ([]secretStatus, e
 	return secrets, err
 }
 
-// A goal reports whether a public key has the wrong access to a secret, as far as a command cares.
-type goal func(access) bool
+// A goal reports whether a public key has the wrong access to a secret in ns, as far as a command cares.
+type goal func(ns string, a access) bool
+
+// canDecryptGoal is the goal that public keys can decrypt.
+func canDecryptGoal(keys []string) goal {
+	return func(_ string, a access) bool { return !a.CanDecrypt && a.isAmong(keys) }
+}
 
 // findUnfinished returns, by namespace, the secrets that match a pattern and do not meet a goal,
 // according to the server. Labels cannot show that for a secret that has none or belongs elsewhere,
@@ -727,7 +732,7 @@ func (c *cli) findUnfinished(ctx context.Context, pattern string, plans []reencr
 	unfinished := grouping{}
 	for _, s := range secrets {
 		isUnknown := left[s.Namespace][s.Key] != nil && (s.has(codeUnchecked) || s.has(codeForeign))
-		if isUnknown || slices.ContainsFunc(s.Access, isWrong) {
+		if isUnknown || slices.ContainsFunc(s.Access, func(a access) bool { return isWrong(s.Namespace, a) }) {
 			unfinished.add(s.Namespace, s.Key)
 		}
 	}

@@ -608,7 +608,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	if err := errors.Join(errs...); err != nil && len(namespaces) == 1 {
 		return err
 	}
-	errs = append(errs, c.checkFinished(ctx, pattern, plans, func(a access) bool { return a.isFormer() || a.isMissing() }))
+	errs = append(errs, c.checkFinished(ctx, pattern, plans, func(_ string, a access) bool { return a.isFormer() || a.isMissing() }))
 	if err := errors.Join(errs...); err != nil || plans != nil {
 		return err
 	}

@@ -125,7 +125,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 		errs = append(errs, c.saveName(ctx, r.book, name, uniqueStrings(stored, keys)))
 	}
 
-	unfinished, err := c.findUnfinished(ctx, pattern, plans, func(a access) bool { return !a.CanDecrypt && a.isAmong(keys) })
+	unfinished, err := c.findUnfinished(ctx, pattern, plans, canDecryptGoal(keys))
 	for _, ns := range slices.Sorted(maps.Keys(unfinished)) {
 		errs = append(errs, fmt.Errorf(`%s: not re-encrypted for %s: %s; someone who can decrypt them must run "confman reseal %[1]s"`,
 			ns, name, joinKeys(unfinished[ns])))

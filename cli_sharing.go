@@ -166,7 +166,7 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 	if err != nil {
 		return err
 	}
-	rc.isWrong = func(a access) bool { return !a.CanDecrypt && a.isAmong(keys) }
+	rc.isWrong = canDecryptGoal(keys)
 	for _, key := range withoutStrings(keys, r.book.publicKeys(name)) {
 		if owner := r.owners[key]; owner != "" && owner != name {
 			warnf("public key %s is already listed as %s", abbreviateKey(key), owner)
@@ -283,12 +283,18 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 	if isKeyArgument(name) {
 		rc.retire(r, lost)
 	}
-	rc.isWrong = func(a access) bool { return a.isFormer() && (a.Fingerprint == "" || a.isAmong(lost)) }
+	after := r.book.withLists(rc.lists).index()
+	rc.isWrong = func(ns string, a access) bool {
+		if a.isFormer() {
+			return a.Fingerprint == "" || a.isAmong(lost)
+		}
+		return a.CanDecrypt && a.isAmong(rc.remove) && !after.isManaged(ns) // the last key of a list stays on it
+	}
 	namespaces, err := c.prepareRuleChange(ctx, r, rc)
 	if err != nil {
 		return err
 	}
-	for _, rule := range r.book.withLists(rc.lists).allRules() {
+	for _, rule := range after.all {
 		overlaps := func(p string) bool { return patternsOverlap(p, rule.pattern) }
 		if containsAny(rule.keys, lost) && slices.ContainsFunc(splitPatterns(pattern), overlaps) {
 			warnf(`%s can still decrypt through the rule for %s in %s; "confman unshare '*' %s" removes every rule`,
