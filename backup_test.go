@@ -132,7 +132,7 @@ func TestBackup(t *testing.T) {
 	first := restored.nodes[0]
 	code, out, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", b.file)...)
 	summary := fmt.Sprintf("revision %d, %d keys, %d events", b.revision, len(want["app"])+len(want["load"]), len(backedUp))
-	if code != 0 || stderr != "" || !strings.Contains(out, summary) {
+	if code != 0 || strings.Count(stderr, "\n") != 1 || !strings.Contains(out, summary) {
 		t.Fatalf("-restore: got status %d, %s%s, want %q", code, out, stderr, summary)
 	}
 	first.start()
