@@ -561,6 +561,7 @@ type responseExtras struct {
 	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
 
 	DroppedBefore string `json:"droppedBefore,omitzero"` // a list of readers may lack reads before this time
+	RecordedSince string `json:"recordedSince,omitzero"` // earlier reads and uses of API keys are unknown
 }
 
 // addNote adds a note that has a code, unless it concerns no keys.
@@ -623,6 +624,15 @@ type readRecord struct {
 	LastRead  time.Time `json:"lastRead"`
 	Source    string    `json:"source"` // the client's IP address in the last read
 	APIKey    string    `json:"apiKey"` // the name of the API key that allowed it
+
+	EarlierSources []readSource `json:"earlierSources,omitempty"` // the last few others, latest first
+	MoreSources    bool         `json:"moreSources,omitzero"`     // still others have been dropped
+}
+
+// A readSource is an address from which a principal has read a namespace.
+type readSource struct {
+	Source   string    `json:"source"`
+	LastRead time.Time `json:"lastRead"`
 }
 
 // A clusterStatus is the response of GET /api/v1/cluster.

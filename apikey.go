@@ -467,8 +467,8 @@ func (a *authenticator) listAPIKeys(c *request) error {
 	a.loadKeys() // watchKeys may not have seen the latest change yet
 
 	c.recordUse(http.StatusOK) // so that the caller's own API key does not appear unused
-	usage, unread := c.s.collectUsage(c, usageQuery{keys: true})
-	pg.extras.UnreadNodes = unread
+	usage, gaps := c.s.collectUsage(c, usageQuery{keys: true})
+	pg.extras = gaps
 	infos := a.ring.Load().list(usage.LastUsed)
 	for _, id := range slices.Sorted(maps.Keys(infos)) {
 		if id < pg.from {

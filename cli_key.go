@@ -133,13 +133,18 @@ func (c *keyCmd) run(ctx context.Context, args []string) error {
 
 // listKeys prints the named API key, or all of them if name is empty.
 func (c *keyCmd) listKeys(ctx context.Context, name string) error {
-	keys, unread, err := c.listAPIKeyUse(ctx)
+	keys, gaps, err := c.listAPIKeyUse(ctx)
 	if err != nil {
 		return err
 	}
 	unused := "never"
-	if warnUnreadUsage(unread); unread != nil {
+	if warnUnreadUsage(gaps.UnreadNodes); gaps.UnreadNodes != nil {
 		unused = "unknown"
+	} else if gaps.RecordedSince != "" {
+		unused = "not since " + sanitize(gaps.RecordedSince)
+		if c.json { // a null cannot say so
+			warnf("uses before %s are not recorded", sanitize(gaps.RecordedSince))
+		}
 	} else if c.predatesReaders(ctx) {
 		warnf("the last use covers only one node since its start; upgrade every node")
 		unused = "unknown"

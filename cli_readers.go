@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -44,8 +45,15 @@ func (c *readersCmd) run(ctx context.Context, args []string) error {
 	if extras.DroppedBefore != "" {
 		warnf("some records have been dropped; reads before %s may be missing", sanitize(extras.DroppedBefore))
 	}
-	if len(reads) == 0 {
+	switch since := sanitize(extras.RecordedSince); {
+	case since != "" && len(reads) == 0:
+		warnf("last read: not since %s; earlier reads are not recorded", since)
+	case since != "":
+		warnf("reads before %s may be missing, because the record began then", since)
+	case len(reads) == 0:
 		warnf("no reads are recorded")
+	}
+	if len(reads) == 0 {
 		return nil
 	}
 	slices.SortStableFunc(reads, func(a, b readRecord) int { return b.LastRead.Compare(a.LastRead) })
@@ -57,14 +65,33 @@ func (c *readersCmd) run(ctx context.Context, args []string) error {
 	if ns == "" {
 		heading = "NAMESPACE\t" + heading
 	}
+	hasEarlier := slices.ContainsFunc(reads, func(r readRecord) bool { return len(r.EarlierSources) > 0 })
+	if hasEarlier {
+		heading += "\tEARLIER FROM"
+	}
 	w := newTable(heading)
 	for _, r := range reads {
 		if ns == "" {
 			fmt.Fprintf(w, "%s\t", sanitize(r.Namespace))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", sanitize(r.Principal), formatUTCSeconds(r.FirstRead), formatUTCSeconds(r.LastRead), sanitize(r.Source))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s", sanitize(r.Principal), formatUTCSeconds(r.FirstRead), formatUTCSeconds(r.LastRead), sanitize(r.Source))
+		if hasEarlier {
+			fmt.Fprintf(w, "\t%s", cmp.Or(formatEarlierSources(r), "-"))
+		}
+		fmt.Fprintln(w)
 	}
 	return w.Flush()
+}
+
+func formatEarlierSources(r readRecord) string {
+	var sources []string
+	for _, s := range r.EarlierSources {
+		sources = append(sources, sanitize(s.Source))
+	}
+	if r.MoreSources {
+		return strings.Join(sources, ",") + " and others"
+	}
+	return strings.Join(sources, ",")
 }
 
 // warnUnreadUsage names the nodes whose reads and uses of API keys are missing from a list.

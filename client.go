@@ -704,10 +704,9 @@ func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyInfo, error) {
 	return keys, err
 }
 
-// listAPIKeyUse is listAPIKeys that also names the nodes that LastUsed does not cover.
-func (c *apiClient) listAPIKeyUse(ctx context.Context) ([]keyInfo, []string, error) {
-	keys, gaps, err := listMerged[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable)
-	return keys, gaps.UnreadNodes, err
+// listAPIKeyUse is listAPIKeys that also reports what LastUsed does not cover.
+func (c *apiClient) listAPIKeyUse(ctx context.Context) ([]keyInfo, responseExtras, error) {
+	return listMerged[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable)
 }
 
 // getAPIKeyFields returns the editable fields of an API key and their ETag, or nil if the cluster
@@ -923,6 +922,7 @@ func listMerged[T any](ctx context.Context, c *apiClient, req apiRequest, level 
 		all = append(all, p.Items...)
 		gaps.UnreadNodes = append(gaps.UnreadNodes, p.UnreadNodes...)
 		gaps.DroppedBefore = max(gaps.DroppedBefore, p.DroppedBefore)
+		gaps.RecordedSince = max(gaps.RecordedSince, p.RecordedSince)
 	}
 	slices.Sort(gaps.UnreadNodes)
 	gaps.UnreadNodes = slices.Compact(gaps.UnreadNodes)

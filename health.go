@@ -258,7 +258,7 @@ func (c *request) observe(err error) {
 	c.recordUse(status)
 
 	level := c.logLevel(err, took)
-	if c.logsRead(status) {
+	if c.logsRead(status) || status == http.StatusForbidden && c.loggedNamespaces(status) != nil {
 		level = max(level, slog.LevelInfo)
 	}
 	c.logRequest(level, status, err)
@@ -275,8 +275,9 @@ func (c *request) logRequest(level slog.Level, status int, err error) {
 		slog.Duration("duration", time.Since(c.start)), slog.String("correlationId", c.id), slog.String("principal", c.caller.principal),
 		slog.Uint64("revision", c.rev), slog.String("source", c.clientAddr()),
 	}
-	if c.logsRead(status) {
-		attrs = append(attrs, slog.String("namespace", strings.Join(c.read, ",")), slog.String("key", c.key))
+	if namespaces := c.loggedNamespaces(status); namespaces != nil {
+		attrs = append(attrs, slog.String("namespace", c.hideCredentials(strings.Join(namespaces, ","))),
+			slog.String("key", c.hideCredentials(truncate(c.key, maxKeyBytes))))
 		if c.ref.isPast() {
 			attrs = append(attrs, slog.String("at", c.ref.when))
 		}

@@ -253,10 +253,10 @@ func (c *request) refParam(param string) (reference, error) {
 	if err != nil {
 		return ref, err
 	}
+	c.markRead(ref.ns)
 	if !c.caller.can(reader, ref.ns) {
 		return ref, errForbidden.errorf("this API key cannot read namespace %s", ref.ns)
 	}
-	c.markRead(ref.ns)
 	return ref, nil
 }
 
@@ -520,8 +520,7 @@ func (s *server) searchEntries(c *request) error {
 			if n.Path == fromNamespace {
 				from = fromKey
 			}
-			matches := p.count
-			if v.searchNamespace(n.Path, from, &query, p); p.count > matches {
+			if v.searchNamespace(n.Path, from, &query, p) {
 				c.markRead(n.Path)
 			}
 			if p.next != "" {
@@ -542,8 +541,9 @@ type search struct {
 // only about 100 ms.
 const maxSearchBytes = 8 << 20
 
-// searchNamespace adds the matching entries of ns to p, starting at the key from.
-func (v *view) searchNamespace(ns, from string, query *search, p *page) {
+// searchNamespace adds the matching entries of ns to p, starting at the key from. It reports
+// whether it found any, including one that only the cursor reveals.
+func (v *view) searchNamespace(ns, from string, query *search, p *page) (found bool) {
 	// If the namespace's name alone matches the query, ignore it, or every entry would match.
 	prefix := strings.ToLower(ns) + "/"
 	if query.matches(strings.ToLower(ns), "", "") {
@@ -552,7 +552,7 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 	for r := range v.entries(ns, "", from) {
 		if query.scannedBytes >= maxSearchBytes {
 			p.endBefore(string(r.key))
-			return
+			break
 		}
 		e := r.entry()
 		comment, size := v.lastComment(r)
@@ -560,13 +560,14 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
 		if query.matches(text, prefix, e.Key) {
 			item := marshalInTx(searchMatch{*e, comment})
-			if !p.add(string(r.key), item) {
-				return
+			if found = true; !p.add(string(r.key), item) {
+				break
 			}
 		}
 		query.scanned++
 		query.scannedBytes += len(r.json) + size
 	}
+	return found
 }
 
 // matches reports whether every word of the query is in lowercase text, or in any spelling of a

@@ -1,7 +1,8 @@
 // This file records who has read each namespace, and when each API key was last used.
 //
 // Reads are local, so they are not in the Raft log. Each node keeps a summary of the requests that
-// it served, and saves it in its data directory. A query merges the summaries of all nodes.
+// it served, and saves it in its data directory. A query merges the summaries of all nodes, and
+// reports whatever they may lack.
 
 package main
 
@@ -49,21 +50,43 @@ func (c *request) markRead(ns string) {
 	}
 }
 
-// recordUse records a request that was not rejected, given the status of its response.
+// recordUse records a request that was not rejected, given the status of its response. HEAD counts
+// like GET, because the length of a search result or a diff confirms a guess.
 func (c *request) recordUse(status int) {
 	switch {
 	case c.caller.keys == nil: // not authenticated, perhaps because the node is still starting
 	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusTooManyRequests:
-	case (status/100 == 2 || status == http.StatusNotModified) && c.r.Method != http.MethodHead:
-		c.s.node.usage.record(c.caller, c.read, c.clientAddr(), time.Now())
+	case status/100 == 2 || status == http.StatusNotModified:
+		c.s.node.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now())
 	default:
-		c.s.node.usage.record(c.caller, nil, "", time.Now())
+		c.s.node.usage.record(c.caller, nil, nil, "", time.Now())
 	}
+}
+
+// mayHaveExisted is false for a namespace that never existed. A long poll or a dry run can name
+// any number of those, and has nothing to read in them.
+func (s *server) mayHaveExisted(ns string) bool {
+	existed, err := inView(s.store, func(v *view) bool { return v.namespace(ns) != nil })
+	return existed || err != nil
 }
 
 // logsRead reports whether Audit.LogReads asks for a log line about a response with this status.
 func (c *request) logsRead(status int) bool {
-	return c.s.cfg.Audit.LogReads && len(c.read) > 0 && status/100 == 2 && !c.unchanged && c.r.Method != http.MethodHead
+	return c.s.cfg.Audit.LogReads && len(c.read) > 0 && status/100 == 2 && !c.unchanged
+}
+
+// loggedNamespaces returns what Audit.LogReads adds to the log line of a response with this status:
+// the namespaces that it has read or, if it failed, those that it asked for.
+func (c *request) loggedNamespaces(status int) []string {
+	switch {
+	case c.logsRead(status):
+		return c.read
+	case !c.s.cfg.Audit.LogReads || status < http.StatusBadRequest:
+		return nil
+	case c.ns == "":
+		return c.read
+	}
+	return uniqueStrings([]string{truncate(c.ns, 200)}, c.read) // Consul's API accepts any name
 }
 
 // usageID identifies an API key on all nodes, and across rotations. Names in the configuration file
@@ -83,6 +106,8 @@ const (
 	maxReadsPerKey = 10_000
 	// maxRevokedKeys limits how many API keys keep their records after they have been removed.
 	maxRevokedKeys = 1000
+	// maxEarlierSources limits the addresses of one record, besides the latest.
+	maxEarlierSources = 4
 )
 
 // A usageLog is this node's record of reads and of API key use.
@@ -90,6 +115,7 @@ type usageLog struct {
 	mu            sync.Mutex                         // guards the fields below
 	reads         map[string]map[readKey]*readRecord // by the name of the API key
 	lastUsed      map[string]time.Time               // by apiKey.usageID
+	since         time.Time                          // nothing is known about earlier requests
 	droppedBefore time.Time                          // records that were last updated before this may be missing
 	dirty         bool                               // changed since the last save
 }
@@ -101,7 +127,21 @@ type readKey struct{ principal, ns string }
 type usageSummary struct {
 	Reads         []readRecord         `json:"reads"`
 	LastUsed      map[string]time.Time `json:"lastUsed"`
+	Since         time.Time            `json:"since,omitzero"`
 	DroppedBefore time.Time            `json:"droppedBefore,omitzero"`
+}
+
+// began returns when the node started to record. The previous release does not report that, so the
+// summary is known to be complete only from its oldest request on.
+func (sum usageSummary) began(now time.Time) time.Time {
+	if !sum.Since.IsZero() {
+		return sum.Since
+	}
+	times := slices.AppendSeq([]time.Time{now.UTC()}, maps.Values(sum.LastUsed))
+	for _, r := range sum.Reads {
+		times = append(times, r.FirstRead)
+	}
+	return slices.MinFunc(times, time.Time.Compare)
 }
 
 // A usageQuery selects part of a usageLog. Its filters are ignored if they are empty.
@@ -116,20 +156,30 @@ func newUsageLog() *usageLog {
 }
 
 // record records that a caller used their API keys, and read the given namespaces from an address.
-// A token's read is attributed to each API key that allowed it.
-func (u *usageLog) record(who caller, namespaces []string, address string, now time.Time) {
+// A token's read is attributed to each API key that allowed it. A new record is added only if
+// existed accepts its namespace.
+func (u *usageLog) record(who caller, namespaces []string, existed func(ns string) bool, address string, now time.Time) {
 	now = now.UTC()
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.dirty = true
 	for _, k := range who.keys {
 		u.lastUsed[k.usageID()] = now
+		name := cmp.Or(k.Name, k.Principal)
 		for _, ns := range namespaces {
-			if k.User != nil || k.caller.can(reader, ns) {
-				u.add(readRecord{ns, who.principal, now, now, address, cmp.Or(k.Name, k.Principal)})
+			isAllowed := k.User != nil || k.caller.can(reader, ns)
+			if isAllowed && (u.reads[name][readKey{who.principal, ns}] != nil || existed(ns)) {
+				u.add(readRecord{Namespace: ns, Principal: who.principal, FirstRead: now, LastRead: now, Source: address, APIKey: name})
 			}
 		}
 	}
+}
+
+// markIncomplete notes that the cluster's record may lack any request until now.
+func (u *usageLog) markIncomplete(now time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.since, u.dirty = now.UTC(), true
 }
 
 // add merges a read into the records of its API key. The caller must hold u.mu.
@@ -144,8 +194,7 @@ func (u *usageLog) add(r readRecord) {
 		u.reads[r.APIKey] = records
 	}
 	if len(records) >= maxReadsPerKey { // drop a tenth, so that sorting is rare
-		byAge := slices.SortedFunc(maps.Values(records), compareLastRead)
-		for _, old := range byAge[:len(byAge)/10] {
+		for _, old := range evictionOrder(records)[:len(records)/10] {
 			delete(records, readKey{old.Principal, old.Namespace})
 			u.droppedBefore = laterTime(u.droppedBefore, old.LastRead)
 		}
@@ -153,16 +202,58 @@ func (u *usageLog) add(r readRecord) {
 	records[key] = new(r)
 }
 
-// merge combines two records of the same principal and namespace.
+// evictionOrder sorts records so that each is the oldest one of the principal with the most left.
+// One principal therefore cannot push out the records of those that have fewer.
+func evictionOrder(records map[readKey]*readRecord) []*readRecord {
+	sorted := slices.SortedFunc(maps.Values(records), compareLastRead)
+	counts, rank := map[string]int{}, map[*readRecord]int{}
+	for _, r := range slices.Backward(sorted) {
+		counts[r.Principal]++
+		rank[r] = counts[r.Principal]
+	}
+	slices.SortStableFunc(sorted, func(a, b *readRecord) int { return rank[b] - rank[a] })
+	return sorted
+}
+
+// merge combines two records of the same principal and namespace. It never modifies a list of
+// sources, which copies of the record share.
 func (r *readRecord) merge(other readRecord) {
-	first := r.FirstRead
-	if other.FirstRead.Before(first) {
-		first = other.FirstRead
-	}
 	if cmp.Or(compareLastRead(&other, r), cmp.Compare(r.APIKey, other.APIKey)) >= 0 {
-		*r = other
+		*r, other = other, *r
 	}
-	r.FirstRead = first
+	if other.FirstRead.Before(r.FirstRead) {
+		r.FirstRead = other.FirstRead
+	}
+	r.MoreSources = r.MoreSources || other.MoreSources
+	if other.Source == r.Source && len(r.EarlierSources) == 0 { // the usual case
+		r.EarlierSources = other.EarlierSources
+		return
+	}
+
+	all := slices.Concat(r.EarlierSources, other.EarlierSources, []readSource{{other.Source, other.LastRead}})
+	slices.SortFunc(all, func(a, b readSource) int {
+		return cmp.Or(b.LastRead.Compare(a.LastRead), cmp.Compare(a.Source, b.Source))
+	})
+	r.EarlierSources = nil
+	for _, s := range all {
+		switch {
+		case s.Source == r.Source || slices.ContainsFunc(r.EarlierSources, func(kept readSource) bool { return kept.Source == s.Source }):
+		case len(r.EarlierSources) == maxEarlierSources:
+			r.MoreSources = true
+		default:
+			r.EarlierSources = append(r.EarlierSources, s)
+		}
+	}
+}
+
+// inSeconds returns the record as the API presents it.
+func (r readRecord) inSeconds() readRecord {
+	r.FirstRead, r.LastRead = r.FirstRead.Truncate(time.Second), r.LastRead.Truncate(time.Second)
+	r.EarlierSources = slices.Clone(r.EarlierSources)
+	for i, s := range r.EarlierSources {
+		r.EarlierSources[i].LastRead = s.LastRead.Truncate(time.Second)
+	}
+	return r
 }
 
 func compareLastRead(a, b *readRecord) int { return a.LastRead.Compare(b.LastRead) }
@@ -206,7 +297,7 @@ func (u *usageLog) prune(current []apiKey) {
 func (u *usageLog) summary(q usageQuery) usageSummary {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	sum := usageSummary{DroppedBefore: u.droppedBefore}
+	sum := usageSummary{Since: u.since, DroppedBefore: u.droppedBefore}
 	if q.keys {
 		sum.LastUsed = maps.Clone(u.lastUsed)
 	}
@@ -237,7 +328,7 @@ func (u *usageLog) load(dir string, log *slog.Logger) {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.droppedBefore, u.dirty = sum.DroppedBefore, err != nil
+	u.since, u.droppedBefore, u.dirty = sum.began(time.Now()), sum.DroppedBefore, sum.Since.IsZero()
 	maps.Copy(u.lastUsed, sum.LastUsed)
 	for _, r := range sum.Reads {
 		u.add(r)
@@ -275,8 +366,8 @@ func (u *usageLog) handleRPC(_ context.Context, q url.Values) (any, error) {
 }
 
 // collectUsage merges the summaries of all nodes, with one record for each principal and namespace.
-// unread lists the nodes that did not respond, or are too old to keep a summary.
-func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, unread []string) {
+// gaps reports the nodes that did not respond, and when the record began.
+func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, gaps responseExtras) {
 	params := url.Values{"namespace": {q.namespace}, "by": {q.by}, "apiKey": {q.apiKey}}
 	if q.reads {
 		params.Set("reads", "1")
@@ -290,6 +381,7 @@ func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, unrea
 	all.LastUsed = map[string]time.Time{}
 	index := map[readKey]int{}
 	for _, sum := range append(summaries, s.node.usage.summary(q)) {
+		all.Since = laterTime(all.Since, sum.began(time.Now()))
 		all.DroppedBefore = laterTime(all.DroppedBefore, sum.DroppedBefore)
 		for id, t := range sum.LastUsed {
 			all.LastUsed[id] = laterTime(all.LastUsed[id], t)
@@ -304,8 +396,23 @@ func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, unrea
 			}
 		}
 	}
-	return all, unread
+	if gaps.UnreadNodes = unread; !s.historyStartsAfter(all.Since) {
+		gaps.RecordedSince = formatRoundedUp(all.Since)
+	}
+	return all, gaps
 }
+
+// historyStartsAfter reports whether the store is known to have been empty at time t.
+func (s *server) historyStartsAfter(t time.Time) bool {
+	var rev uint64
+	err := s.store.view(func(v *view) (err error) {
+		rev, err = v.revisionAt(t)
+		return err
+	})
+	return err == nil && rev == 0
+}
+
+func formatRoundedUp(t time.Time) string { return formatUTCSeconds(t.Add(time.Second)) }
 
 // listReaders lists who has read the namespace in the path, or any that the caller administers.
 func (s *server) listReaders(c *request) error {
@@ -321,10 +428,10 @@ func (s *server) listReaders(c *request) error {
 		return err
 	}
 
-	sum, unread := s.collectUsage(c, usageQuery{reads: true, namespace: c.ns, by: c.query.Get("by"), apiKey: c.query.Get("apiKey")})
-	page.extras.UnreadNodes = unread
+	sum, gaps := s.collectUsage(c, usageQuery{reads: true, namespace: c.ns, by: c.query.Get("by"), apiKey: c.query.Get("apiKey")})
+	page.extras = gaps
 	if !sum.DroppedBefore.IsZero() {
-		page.extras.DroppedBefore = formatUTCSeconds(sum.DroppedBefore.Add(time.Second)) // rounded up
+		page.extras.DroppedBefore = formatRoundedUp(sum.DroppedBefore)
 	}
 	slices.SortFunc(sum.Reads, func(a, b readRecord) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Principal, b.Principal))
@@ -340,8 +447,7 @@ func (s *server) listReaders(c *request) error {
 			if cursor < page.from || !c.caller.can(admin, r.Namespace) {
 				continue
 			}
-			r.FirstRead, r.LastRead = r.FirstRead.Truncate(time.Second), r.LastRead.Truncate(time.Second)
-			if !page.add(cursor, marshalInTx(r, replaceInvalidUTF8)) {
+			if !page.add(cursor, marshalInTx(r.inSeconds(), replaceInvalidUTF8)) {
 				break
 			}
 		}

@@ -127,6 +127,9 @@ func TestReaders(t *testing.T) {
 		{"consul", "GET", "/v1/kv/shop/?recurse", nil, "shop"},
 		{"backup", "GET", "/api/v1/backup", nil, "other shop"},
 		{"copy", "PATCH", "/api/v1/config/copied?from=shop", nil, "shop"},
+		{"head", "HEAD", "/api/v1/search?find=keep", nil, "copied shop"},
+		{"cursor", "GET", "/api/v1/search?find=k&limit=1", nil, "copied other"},
+		{"nowhere", "PATCH", "/api/v1/config/nowhere?dry-run&from=other", nil, "other"},
 		{"names", "GET", "/api/v1/namespaces/shop/keys", nil, ""},
 		{"missing", "GET", "/api/v1/config/shop/none", nil, ""},
 		{"write", "DELETE", "/api/v1/config/copied/k", nil, ""},
@@ -190,17 +193,21 @@ func TestReaders(t *testing.T) {
 	for _, n := range c.nodes {
 		log += n.logOutput()
 	}
-	logged := found(log, `msg=request .* principal=(\w+) revision=[1-9]\d* source=127.0.0.1 namespace=\S*shop key=`)
-	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "key", "past", "search"}) {
+	logged := found(log, `msg=request .* status=200 .* principal=(\w+) revision=[1-9]\d* source=127.0.0.1 namespace=\S*shop key=`)
+	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "head", "key", "past", "search"}) {
 		t.Errorf("the logs have reads by %q, want one for each response with values", logged)
+	}
+	refused := found(log, `status=403 .* principal=rejected .* namespace=(\S+ key=\S+)`)
+	if !slices.Equal(refused, []string{`other,shop key=""`, `shop key=""`, "shop key=k"}) {
+		t.Errorf("the refused requests name the namespaces %q, want shop in each", refused)
 	}
 	if strings.Contains(log, value) || !strings.Contains(log, "namespace=shop key=k") {
 		t.Errorf("the logs contain the value, or lack its key")
 	}
 
-	s := newShell(t, adminKey, c.nodes[0])
-	if out := s.mustRun("readers", "shop"); !strings.HasPrefix(out, "PRINCIPAL ") || len(found(out, `(?m)^(\w+) +\S+Z +\S+Z +127.0.0.1$`)) != len(want) {
-		t.Errorf("readers shop printed %q, want %d readers", out, len(want))
+	s, ofShop := newShell(t, adminKey, c.nodes[0]), strings.Count(fmt.Sprint(want), "shop")
+	if out := s.mustRun("readers", "shop"); !strings.HasPrefix(out, "PRINCIPAL ") || len(found(out, `(?m)^(\w+) +\S+Z +\S+Z +127.0.0.1$`)) != ofShop {
+		t.Errorf("readers shop printed %q, want %d readers", out, ofShop)
 	}
 	if out := s.mustRun("readers", "-by", "DIFF", "-json"); !slices.Equal(found(out, `"namespace":"(\w+)"`), []string{"other", "shop"}) {
 		t.Errorf("readers -by printed %q, want other and shop", out)
@@ -252,18 +259,18 @@ func TestUsageLimits(t *testing.T) {
 		{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}},
 	}
 	ring, u, start := newKeyRing(keys, nil), newUsageLog(), time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	u.record(ring.keys[2].caller, []string{"shop"}, "10.0.0.1", start)
-	u.record(ring.keys[2].caller, []string{"shop"}, "10.0.0.2", start.Add(time.Second))
+	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.1", start)
+	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.2", start.Add(time.Second))
 	token := ring.inherit(caller{}, "ci", func(requiredClaims) bool { return true })
 	for i := range maxReadsPerKey + 1 {
 		token.principal = fmt.Sprint("job", i)
-		u.record(token, []string{"shop"}, "10.0.0.3", start.Add(time.Duration(i)*time.Minute))
+		u.record(token, []string{"shop"}, everyKey, "10.0.0.3", start.Add(time.Duration(i)*time.Minute))
 	}
 
 	query := func(apiKey string) usageSummary {
 		return u.summary(usageQuery{reads: true, keys: true, apiKey: apiKey})
 	}
-	ana := []readRecord{{"shop", "ana", start, start.Add(time.Second), "10.0.0.2", "ana"}}
+	ana := []readRecord{{"shop", "ana", start, start.Add(time.Second), "10.0.0.2", "ana", []readSource{{"10.0.0.1", start}}, false}}
 	if d := cmp.Diff(ana, query("ana").Reads); d != "" {
 		t.Errorf("reads of ana (-want +got):\n%s", d)
 	}
@@ -282,10 +289,114 @@ func TestUsageLimits(t *testing.T) {
 	}
 	for i := range maxRevokedKeys {
 		gone := newKeyRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}}, nil)
-		u.record(gone.keys[0].caller, []string{"shop"}, "", start.Add(time.Hour))
+		u.record(gone.keys[0].caller, []string{"shop"}, everyKey, "", start.Add(time.Hour))
 	}
 	if u.prune(keys[:2]); query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
 		t.Error("want only the reads of the removed API key that was used least recently to be dropped")
+	}
+}
+
+// TestUsageEviction checks that a principal with many records cannot evict those of another.
+func TestUsageEviction(t *testing.T) {
+	t.Parallel()
+	u, start := newUsageLog(), time.Now()
+	u.add(readRecord{Namespace: "shop", Principal: "quiet", APIKey: "ci", LastRead: start})
+	for i := range 2 * maxReadsPerKey {
+		u.add(readRecord{Namespace: fmt.Sprint("ns", i), Principal: "busy", APIKey: "ci", LastRead: start.Add(time.Duration(1 + i))})
+	}
+	count := func(q usageQuery) int { q.reads = true; return len(u.summary(q).Reads) }
+	if count(usageQuery{by: "quiet"}) != 1 || count(usageQuery{namespace: "ns0"}) != 0 || count(usageQuery{}) > maxReadsPerKey {
+		t.Error("want only the oldest records of the busy principal to be dropped")
+	}
+}
+
+// TestUsageSources spreads random reads over three nodes, and compares the merged record with them.
+func TestUsageSources(t *testing.T) {
+	t.Parallel()
+	r, start := seededRand(t), time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	for range rounds(300, 30_000) {
+		nodes, addresses := []*usageLog{newUsageLog(), newUsageLog(), newUsageLog()}, 1+r.IntN(8)
+		var truth []readSource // latest first
+		for i := range 1 + r.IntN(20) {
+			read := readSource{fmt.Sprint("10.0.0.", r.IntN(addresses)), start.Add(time.Duration(i))}
+			nodes[r.IntN(3)].add(readRecord{FirstRead: read.LastRead, LastRead: read.LastRead, Source: read.Source})
+			truth = append([]readSource{read}, slices.DeleteFunc(truth, func(s readSource) bool { return s.Source == read.Source })...)
+		}
+		merged, all := newUsageLog(), usageQuery{reads: true}
+		for _, n := range nodes {
+			for _, record := range n.summary(all).Reads {
+				merged.add(record)
+			}
+		}
+		got, kept := merged.summary(all).Reads[0], min(len(truth), 1+maxEarlierSources)
+		sources := append([]readSource{{got.Source, got.LastRead}}, got.EarlierSources...)
+		if !slices.Equal(sources, truth[:kept]) || got.MoreSources != (kept < len(truth)) || !got.FirstRead.Equal(start) {
+			t.Fatalf("got %+v, want the latest of %v", got, truth)
+		}
+	}
+}
+
+// TestUsageIncomplete checks what the CLI says about a record that is complete, one that began after
+// the data, and one that the previous release saved.
+func TestUsageIncomplete(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, stableLeader)
+	n := c.nodes[0]
+	s := newShell(t, adminKey, n)
+	n.put(t, "shop", "k", "v")
+	n.request(t, "GET", "/api/v1/config/nowhere?wait=1ms", "")
+	expect := func(pattern string, args ...string) {
+		t.Helper()
+		if code, stdout, stderr := s.run("", args...); code != 0 || len(found(stdout+stderr, "(?m)("+pattern+")")) != 1 {
+			t.Errorf("%s: exit status %d, %q, %q; want %s", args, code, stdout, stderr, pattern)
+		}
+	}
+	restart := func(file string) {
+		c.stop()
+		path := filepath.Join(n.data, usageFile)
+		if file == "none" {
+			os.Remove(path)
+		} else if file != "" {
+			writeFile(t, path, file)
+		}
+		c.start()
+	}
+	restart("")
+	expect(`^Service .* never +never$`, "key")
+	expect("no reads are recorded", "readers", "-by", "ops")
+
+	restart("none")
+	expect(`^Service .* not since \S+Z$`, "key")
+	expect(`not since \S+Z;`, "readers", "shop")
+
+	at := time.Now().UTC().Truncate(time.Second).Add(time.Second) // after the write
+	began := formatUTCSeconds(at.Add(time.Second))
+	time.Sleep(time.Until(at))
+	restart(fmt.Sprintf(`{"reads":[{"namespace":"shop","principal":"ops@test","apiKey":"Operators",`+
+		`"firstRead":%q,"lastRead":%[1]q,"source":"192.0.2.1"}],"lastUsed":{}}`, formatUTCSeconds(at)))
+	restart("")
+	n.request(t, "GET", "/api/v1/config/shop/k", "")
+	expect(`^Service .* not since `+began+`$`, "key")
+	expect("reads before "+began, "readers", "shop")
+	expect(`^ops@test .* 127.0.0.1 +192.0.2.1$`, "readers", "shop")
+	mustContain(t, string(n.request(t, "GET", "/api/v1/readers", "").body), `"earlierSources":[{"source":"192.0.2.1"`, began)
+}
+
+// TestUsageOfRemovedNode checks that the record does not look complete once a node has left with
+// its share.
+func TestUsageOfRemovedNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) // times have whole seconds
+	before := formatUTCSeconds(time.Now())
+	if resp := leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+followers[0].id+"?force", ""); resp.status >= 300 {
+		t.Fatal(resp)
+	}
+	followers[0].stop()
+	since := found(string(leader.request(t, "GET", "/api/v1/keys", "").body), `"recordedSince":"(.*?)"`)
+	if len(since) != 1 || since[0] <= before {
+		t.Errorf("got a record since %q, want it to begin after %s", since, before)
 	}
 }
 
@@ -295,9 +406,10 @@ func TestUsageSavedPeriodically(t *testing.T) {
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	synctest.Test(t, func(t *testing.T) {
 		u, ring := newUsageLog(), newKeyRing([]apiKey{{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}}, nil)
+		u.load(dir, log)
 		go u.saveEvery(t.Context(), time.Minute, dir, log)
 		for _, ns := range []string{"first", "second"} {
-			u.record(ring.keys[0].caller, []string{ns}, "10.0.0.1", time.Now())
+			u.record(ring.keys[0].caller, []string{ns}, everyKey, "10.0.0.1", time.Now())
 			time.Sleep(time.Minute)
 			synctest.Wait()
 			loaded, q := newUsageLog(), usageQuery{reads: true, keys: true, namespace: ns}

@@ -34,8 +34,10 @@ export async function accessView(route, signal) {
   }
   const rows = h('tbody'), warning = h('div')
   await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
-    const {items, unreadNodes} = await listKeys({}, signal)
-    fill(rows, items.map(key => keyRow(key, !!unreadNodes)))
+    const {items, unreadNodes, recordedSince} = await listKeys({}, signal)
+    const unused = unreadNodes ? 'unknown'
+      : recordedSince ? 'not since ' + new Date(recordedSince).toLocaleString('en') : 'no use recorded'
+    fill(rows, items.map(key => keyRow(key, unused)))
     fill(warning, unreadNodes && callout('warning',
       `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
   })
@@ -54,7 +56,7 @@ export async function accessView(route, signal) {
   ]}
 }
 
-function keyRow(key, isUseIncomplete) {
+function keyRow(key, unused) {
   const {name, principal, role, issuer, claims, lastUsed, notAfter, source, through} = key
   const isExpired = Date.parse(notAfter) < Date.now()
   const claimList = Object.entries(claims ?? {}).map(claim => claim.join('=')).join(', ')
@@ -64,7 +66,7 @@ function keyRow(key, isUseIncomplete) {
     recordCell('Permissions', describeAccess(key),
       issuer && h('p.hint', 'Accepts JWTs from ', mono(issuer), ' with the claims ', mono(claimList))),
     recordCell('Last used',
-      lastUsed ? ago(lastUsed) : h('span.muted', isUseIncomplete ? 'unknown' : 'no use recorded')),
+      lastUsed ? ago(lastUsed) : h('span.muted', unused)),
     recordCell('Expires',
       !notAfter ? h('span.muted', 'never') : isExpired ? badge('expired', 'warning') : longDate(notAfter)),
     h('td.actions', source === 'file' ? h('span.hint', 'Defined in the configuration file') : h('div.row',
