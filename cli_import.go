@@ -104,7 +104,7 @@ func (c *importCmd) run(ctx context.Context, args []string) error {
 // encrypt encrypts the secrets of a file, and plans its import into a namespace.
 func (c *importCmd) encrypt(ctx context.Context, ns string, f parsedFile, current namespaceData) (file encryptedFile, err error) {
 	stored, selected := current.typedValues(), c.toEncrypt
-	if f, err = f.resolve(stored); err != nil {
+	if f, err = f.resolve(stored, false); err != nil {
 		return file, describeProblem(err)
 	}
 	if selected.names, err = f.selectKeys(selected.names); err != nil {

@@ -107,7 +107,7 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 		return file, describeProblem(err)
 	}
 	stored := current.typedValues()
-	resolved, err := parsed.resolve(stored)
+	resolved, err := parsed.resolve(stored, prune)
 	if err == nil {
 		err = file.plan(resolved, stored, prune) // refuse a file before any prompt
 	}

@@ -132,8 +132,8 @@ func (flat importFile) parsed() (parsedFile, error) {
 
 // resolveNames returns the key that each name in the file refers to, and a note about those that
 // are spelled differently. In a .env file, the variable name of a stored key also refers to that
-// key.
-func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]string, notes []string, err error) {
+// key. With prune, the file replaces the namespace, so only a secret keeps its spelling.
+func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys map[string]string, notes []string, err error) {
 	var variables keySet
 	if f.format == formatEnv {
 		variables = newKeySet(maps.Keys(stored))
@@ -153,9 +153,10 @@ func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]
 	}
 
 	staying, relativeOf := maps.Clone(stored), f.relatives()
-	maps.DeleteFunc(staying, func(key string, _ typedValue) bool {
+	maps.DeleteFunc(staying, func(key string, old typedValue) bool {
 		_, isDeleted := slices.BinarySearch(f.deletes, key)
-		return isDeleted || relativeOf(key) != ""
+		_, isListed := listed[key]
+		return isDeleted || relativeOf(key) != "" || prune && !isListed && !isEncrypted(old.Value)
 	})
 	spellings, err := respell(staying, listed, (&merger{ignoreCase: f.ignoreCase}).id)
 	var respelled []string
@@ -171,10 +172,10 @@ func (f parsedFile) resolveNames(stored map[string]typedValue) (keys map[string]
 }
 
 // resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type
-// if the file gives none.
-func (f parsedFile) resolve(stored map[string]typedValue) (out parsedFile, err error) {
+// if the file gives none. prune is as for planImport.
+func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parsedFile, err error) {
 	out = f
-	if out.keys, out.notes, err = f.resolveNames(stored); err != nil {
+	if out.keys, out.notes, err = f.resolveNames(stored, prune); err != nil {
 		return out, err
 	}
 	out.values, out.asWritten, out.notes = map[string]typedValue{}, map[string]typedValue{}, slices.Concat(f.notes, out.notes)
@@ -472,8 +473,11 @@ func (s *server) importFlatFile(c *request) error {
 func (s *server) importParsed(c *request, parsed parsedFile) error {
 	prune := c.r.Method == http.MethodPut
 	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
-		stored := v.importTarget(c.ns, parsed, prune)
-		f, err := parsed.resolve(stored)
+		stored, err := v.importTarget(c.ns, parsed, prune)
+		if err != nil {
+			return nil, extras, err
+		}
+		f, err := parsed.resolve(stored, prune)
 		if err != nil {
 			return nil, extras, err
 		}
@@ -499,27 +503,33 @@ func (s *server) importParsed(c *request, parsed parsedFile) error {
 	})
 }
 
-// importTarget returns the stored values that the import of f depends on, by key. A verbatim file
-// needs only the keys that it can change or collide with, and with prune the names of the others.
-func (v *view) importTarget(ns string, f parsedFile, prune bool) map[string]typedValue {
-	stored, records := map[string]typedValue{}, v.entries(ns, "", "")
-	if f.verbatim {
-		if prune {
-			for r := range records {
-				stored[r.name()] = typedValue{}
-			}
-		}
+// importTarget returns what the import of f needs to know about a namespace, by key: the values that
+// the file sets, and of the other keys only whether they are secrets. Without prune, a verbatim file
+// needs only the keys that it can change or collide with.
+func (v *view) importTarget(ns string, f parsedFile, prune bool) (map[string]typedValue, error) {
+	records := v.entries(ns, "", "")
+	if f.verbatim && !prune {
 		variables := slices.AppendSeq(slices.Clone(f.deletes), maps.Keys(f.values))
 		for i, name := range variables {
 			variables[i] = envName(name)
 		}
 		records = v.entriesByVariable(ns, variables)
 	}
+	stored := map[string]typedValue{}
 	for r := range records {
-		e := r.entry()
-		stored[e.Key] = typedValue{e.Value, e.Type}
+		standIn := typedValue{Type: "string"}
+		if r.isSecret() {
+			standIn.Value = secretHeader
+		}
+		stored[r.name()] = standIn
 	}
-	return stored
+	keys, _, err := f.resolveNames(stored, prune)
+	for _, key := range keys {
+		if _, exists := stored[key]; exists {
+			stored[key] = v.value(ns, key)
+		}
+	}
+	return stored, err
 }
 
 // entriesByVariable yields the entries of ns whose keys have one of the variable names. It seeks past

@@ -111,10 +111,31 @@ func (s *server) awaitConsistency(c *request, level readLevel) (freshness, error
 var errStoreIncomplete = errStaleRead.errorf("this node started without its state, and has not caught up with a leader since; " +
 	`try again or use another node. If quorum is lost, stop this node and back it up by adding "-salvage FILE" to its command line`)
 
+// view calls read in a view whose scans end when the request does.
+func (c *request) view(read func(*view) error) error {
+	return c.s.store.view(func(v *view) error {
+		v.interrupt = c.checkActive
+		return read(v)
+	})
+}
+
+// checkActive returns an error once a write has expired or the client has left. Every loop whose cost
+// a caller controls must call it. Some clients close their side of the connection as soon as they
+// have sent a request, so that does not end a short one.
+func (c *request) checkActive() error {
+	if c.r.Context().Err() != nil && time.Since(c.start) > time.Second {
+		return errClientClosed.errorf("the client disconnected")
+	}
+	if c.isWrite() && time.Now().After(c.deadline()) {
+		return errRequestExpired
+	}
+	return nil
+}
+
 // viewFresh calls read in a view and then checks the staleness again, because the process may have
 // been paused in between. The check also overrides a 304, 404 or 412, which can be just as stale.
 func (s *server) viewFresh(c *request, fresh freshness, read func(*view) error) error {
-	err := s.store.view(read)
+	err := c.view(read)
 	if err != nil && err != errNotModified && asProblem(err).kind == errInternal {
 		return err
 	}

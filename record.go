@@ -85,6 +85,8 @@ func formatTime(nanos int64) string {
 type view struct {
 	tx    *bbolt.Tx
 	state *appliedState // cached by appliedState
+
+	interrupt func() error // if set, scans call it for each record, and abort with its error
 }
 
 // An appliedState describes how much of the log a store has applied.
@@ -255,6 +257,15 @@ func (r *record) entry() *entry {
 		return nil
 	}
 	return decodeStored[entry](r.key, r.entryJSON())
+}
+
+// isSecret reports whether the value is encrypted. It rarely has to decode the value.
+func (r *record) isSecret() bool {
+	_, value, _ := bytes.Cut(r.entryJSON(), []byte(`,"value":"`))
+	if len(value) > 0 && (value[0] == ' ' || value[0] == '\\') { // whitespace may precede the header
+		return isEncrypted(r.entry().Value)
+	}
+	return isEncrypted(string(value[:min(len(value), len(secretHeader))]))
 }
 
 // record returns the record of key in bucketEntries or bucketDeleted, or nil if there is none.
@@ -449,6 +460,9 @@ func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
 			value := verifyChecksum(bucket, key, rec)
 			if bytes.Compare(prev, key) >= 0 {
 				panic(outOfOrder(bucket, key))
+			}
+			if v.interrupt != nil {
+				abortOn(v.interrupt())
 			}
 			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
 				return

@@ -124,17 +124,17 @@ func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all b
 	if err != nil {
 		return nil, nil, err
 	}
-	deadline := c.deadline()
+	compile := s.rules.compileWhile(func() bool { return c.checkActive() == nil })
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {
-			if text, violated := set.violatedRule(key, values[key], s.rules.compile); violated {
+			if text, violated := set.violatedRule(key, values[key], compile); violated {
 				violations = append(violations, set.violationMessage(key, text))
 			}
 			if set.isTooLarge(key, values[key]) {
 				notes = append(notes, set.uncheckedNote(key, values[key]))
 			}
-			if time.Now().After(deadline) {
-				return nil, nil, errRequestExpired
+			if err := c.checkActive(); err != nil {
+				return nil, nil, err
 			}
 		}
 	}
@@ -148,12 +148,11 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violati
 	if err != nil {
 		return nil, nil, err
 	}
-	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		invalid, doubtful := checkRuleEntry(cmd.NS, key, values[key], &s.rules)
 		violations, notes = append(violations, invalid...), append(notes, doubtful...)
-		if time.Now().After(deadline) {
-			return nil, nil, errRequestExpired
+		if err := c.checkActive(); err != nil {
+			return nil, nil, err
 		}
 	}
 	return violations, notes, nil
@@ -252,6 +251,7 @@ func (s *server) ruleNotes(ns string) []string {
 // violatingKeys lists the keys in namespaces whose values violate set, and those whose values are too
 // large to be checked. complete is false if it could not check them all before the deadline.
 func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys, tooLarge []string, complete bool) {
+	hasTime := func() bool { return time.Now().Before(deadline) }
 	for _, ns := range namespaces {
 		// Matching can be slow, so do it outside the transaction.
 		entries, err := inView(s.store, func(v *view) (entries []*entry) {
@@ -266,10 +266,11 @@ func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.
 			return keys, tooLarge, false
 		}
 		for _, e := range entries {
-			if time.Now().After(deadline) {
+			_, violated := set.violatedRule(e.Key, e.Value, s.rules.compileWhile(hasTime))
+			if !hasTime() {
 				return keys, tooLarge, false
 			}
-			if _, violated := set.violatedRule(e.Key, e.Value, s.rules.compile); violated {
+			if violated {
 				keys = append(keys, truncate(e.Key, 100)+" in "+ns)
 			}
 			if set.isTooLarge(e.Key, e.Value) {
@@ -393,6 +394,17 @@ func (rc *ruleCache) compile(text string) *rule {
 	rc.compiled[text] = r
 	rc.size += r.size
 	return r
+}
+
+// compileWhile returns a compile for violatedRule, which may have to try thousands of rules for one
+// variable name. Once hasTime is false, every rule fails at once, and the caller must discard the result.
+func (rc *ruleCache) compileWhile(hasTime func() bool) func(text string) *rule {
+	return func(text string) *rule {
+		if !hasTime() {
+			return new(rule)
+		}
+		return rc.compile(text)
+	}
 }
 
 // A ruleSet holds the rules defined in one namespace.

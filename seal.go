@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -112,18 +113,27 @@ func (c *request) document() (parsedFile, error) {
 	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 		return f, err
 	}
-	stored, err := inView(c.s.store, func(v *view) map[string]typedValue { return v.importTarget(c.ns, f, false) })
+	prune := c.r.Method == http.MethodPut
+	var stored map[string]typedValue
+	err = c.view(func(v *view) (err error) {
+		stored, err = v.importTarget(c.ns, f, prune)
+		return err
+	})
 	if err != nil {
 		return f, err
 	}
-	if f, err = f.resolve(stored); err != nil {
+	if f, err = f.resolve(stored, prune); err != nil {
 		return f, err
 	}
 	selected, err := f.selectKeys(c.opts.keys)
 	if err != nil {
 		return f, err
 	}
-	isSelected := func(key string) bool { return selected == nil || slices.Contains(selected, key) }
+	slices.Sort(selected)
+	isSelected := func(key string) bool {
+		_, found := slices.BinarySearch(selected, key)
+		return found || selected == nil
+	}
 	f.keepText(isSelected)
 	f.protect(stored, isSelected)
 
@@ -185,6 +195,10 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	return w, err
 }
 
+// maxKeyExchanges limits the values that one request encrypts times their recipients. Each pair
+// takes about 0.1 ms, during which a large document keeps others waiting; see documentGate.
+const maxKeyExchanges = 30_000
+
 // encryptValues returns the secrets for values, other than AGE_RECIPIENTS. A value that is already
 // encrypted stays as it is.
 //
@@ -222,6 +236,16 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		return nil, nil, err
 	}
 
+	plaintexts, listed := 0, len(splitRecipients(list))
+	for _, v := range values {
+		if !isEncrypted(v.Value) {
+			plaintexts++
+		}
+	}
+	if plaintexts > maxKeyExchanges/max(listed, 1) {
+		return nil, nil, errTooLarge.errorf("%d values times %d recipients exceeds the limit of %d for seal; "+
+			`send fewer values at a time, or encrypt them with "confman import -secret"`, plaintexts, listed, maxKeyExchanges)
+	}
 	recipients, err := parseRecipients(list)
 	if err != nil {
 		return nil, nil, errConflict.errorf("%v", err)
@@ -233,6 +257,9 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 	for name, v := range values {
 		if secrets[name] = v.Value; isEncrypted(v.Value) {
 			continue
+		}
+		if err := c.checkActive(); err != nil {
+			return nil, nil, err
 		}
 		secrets[name], err = encryptSecret(recipients, c.ns, v.Type, v.Value)
 		if err != nil {

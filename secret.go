@@ -42,8 +42,11 @@ const maxSecretSize = 700 << 10
 // redactedValue is displayed in place of a secret.
 const redactedValue = "(sealed)"
 
+// secretHeader starts every secret.
+const secretHeader = armor.Header
+
 func isEncrypted(value string) bool {
-	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), armor.Header)
+	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), secretHeader)
 }
 
 // redact returns value, or redactedValue if it is a secret.
@@ -454,7 +457,11 @@ func (l label) has(publicKey string) bool {
 
 // missing returns those of the public keys that are not recipients.
 func (l label) missing(publicKeys []string) []string {
-	return slices.DeleteFunc(slices.Clone(publicKeys), l.has)
+	listed := map[keyFingerprint]bool{}
+	for _, f := range l.recipients {
+		listed[f] = true
+	}
+	return slices.DeleteFunc(slices.Clone(publicKeys), func(key string) bool { return listed[fingerprintOf(key)] })
 }
 
 // mayInclude reports whether any of the public keys might be a recipient. Only a label that

@@ -314,7 +314,7 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 	}
 	attempt := func(propose func(*request, *command) (*result, error)) (res *result, retry bool, err error) {
 		cmd := &command{Op: opPatch, NS: c.ns}
-		err = s.store.view(func(v *view) (err error) {
+		err = c.view(func(v *view) (err error) {
 			cmd.If, err = v.pinNamespace(c.ns, cond)
 			if err != nil {
 				return err

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/http/httptest"
 	"path/filepath"
 	"runtime"
@@ -179,5 +180,82 @@ func TestTrimOverRevert(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	if allocs := after.Mallocs - before.Mallocs; ts.st.applied().Trimmed.Rev != 2 || allocs > 200*keys {
 		t.Errorf("trimmed through %v with %d allocations, want revision 2 and at most 200 for each key", ts.st.applied().Trimmed, allocs)
+	}
+}
+
+// TestImportReadsFewValues checks that the memory of a small import does not depend on the values
+// that it leaves alone. It is not parallel, because the count is global.
+func TestImportReadsFewValues(t *testing.T) {
+	const keys, size = 20, 100_000
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(patchRange("web", 0, keys, strings.Repeat("v", size)), setCommand("web", "db.host", "a"),
+		setCommand("web", "pin", "\n "+secretHeader+"\n"), setCommand("web", "token", secretHeader+strings.Repeat("v", size)))
+	f, _ := parseFile(formatYAML, []byte("db: {host: b}"), 0)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	stored, err := inView(ts.st, func(v *view) map[string]typedValue {
+		stored, _ := v.importTarget("web", f, false)
+		return stored
+	})
+	runtime.ReadMemStats(&after)
+	if allocated := after.TotalAlloc - before.TotalAlloc; err != nil || allocated > keys*size/2 {
+		t.Errorf("allocated %d bytes among %d bytes of values; error %v", allocated, keys*size, err)
+	}
+	if len(stored) != keys+3 || stored["db.host"].Value != "a" || !isEncrypted(stored["pin"].Value) || !isEncrypted(stored["token"].Value) {
+		t.Errorf("got %.50v, want every key, the value of db.host, and two secrets", stored)
+	}
+}
+
+func TestSealLimit(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "seal-limit"
+	n.put(t, ns, recipientsKey, strings.Repeat(newIdentity(t).Recipient().String()+" ", 200))
+	var lines string
+	for i := range maxKeyExchanges/200 + 1 {
+		lines += fmt.Sprintf("K%d=v\n", i)
+	}
+	for _, query := range []string{"raw", "raw&format=env"} {
+		resp := n.request(t, "PATCH", "/api/v1/config/"+ns+"?seal&dry-run&"+query, lines)
+		if resp.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(resp.body), fmt.Sprint("limit of ", maxKeyExchanges)) {
+			t.Errorf("%s: got %v, want a 413 with the limit", query, resp)
+		}
+	}
+}
+
+// TestWorkEndsWithRequest gives each loop whose cost a caller controls a request that is active, one
+// whose client has left, and a write that has expired.
+func TestWorkEndsWithRequest(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("web", "a", "1"), setCommand("rules", "a", "1..5"), setCommand("rules", rulesKey, "web"))
+	s := newReadOnlyServer(ts)
+	s.cfg.Cluster.RequestTimeout = int(time.Hour.Milliseconds())
+	gone, cancel := context.WithCancel(t.Context())
+	cancel()
+	for name, work := range map[string]func(*request) error{
+		"seal": func(c *request) error {
+			_, _, err := c.encryptValues(map[string]typedValue{"a": {"1", "string"}}, newIdentity(t).Recipient().String())
+			return err
+		},
+		"scan": func(c *request) error {
+			return s.viewFresh(c, freshness{level: staleRead}, func(v *view) error { v.prefixRevision("web", ""); return nil })
+		},
+		"rules": func(c *request) error {
+			sets, _ := s.rules.current(s.store)
+			_, _, err := s.findViolations(c, setCommand("web", "a", "2"), sets, false)
+			return err
+		},
+	} {
+		for _, tc := range []struct {
+			ctx  context.Context
+			age  time.Duration
+			want error
+		}{{t.Context(), time.Minute, nil}, {gone, time.Minute, errClientClosed}, {t.Context(), 2 * time.Hour, errUnavailable}} {
+			c := s.newRequest(httptest.NewRecorder(), httptest.NewRequestWithContext(tc.ctx, "PATCH", "/", nil))
+			c.ns, c.start = "web", c.start.Add(-tc.age)
+			if err := work(c); !errors.Is(err, tc.want) {
+				t.Errorf("%s after %v: got %v, want %v", name, tc.age, err, tc.want)
+			}
+		}
 	}
 }
