@@ -379,29 +379,6 @@ func TestQuorumLossAfterPowerFailure(t *testing.T) {
 	}
 }
 
-// TestSalvageDamagedEntry checks that -salvage fails at a damaged entry, but saves what precedes it
-// under another name.
-func TestSalvageDamagedEntry(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	n := c.nodes[0]
-	n.put(t, "app", "first", "v")
-	n.put(t, "app", "second", "v")
-	c.stop()
-	log := filepath.Join(n.data, "raft.db")
-	if err := os.WriteFile(log, []byte(strings.ReplaceAll(text(t, log), "second", "SECOND")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	code, out, stderr := runNode(t, c.dir, append(n.args, "-salvage", "last.backup")...)
-	mustContain(t, stderr, "corrupt", "last.backup.partial has only the changes through revision 1")
-	if code != 1 || out != "" || fileExists(filepath.Join(c.dir, "last.backup")) {
-		t.Errorf("got exit status %d and %q, want 1 and no complete backup", code, out)
-	}
-	if _, err := verifyBackup(strings.NewReader(text(t, filepath.Join(c.dir, "last.backup.partial"))), io.Discard); err != nil {
-		t.Error(err)
-	}
-}
-
 // salvageAndRestore salvages a stopped node into file, and returns a new node restored from that.
 func (n *node) salvageAndRestore(t *testing.T, file string) *node {
 	t.Helper()

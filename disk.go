@@ -30,7 +30,8 @@ import (
 
 // Next steps for fatal errors.
 const (
-	adviceRejoin    = "if the other nodes have the data, move this node's data directory away and restart it to rejoin empty"
+	adviceRejoin = "if the other nodes have the data, move this node's data directory away and restart it to rejoin empty; " +
+		`if not, back it up by adding "-salvage FILE" to its command line`
 	adviceCheckDisk = "check the disk and its free space, then restart the node"
 
 	// adviceRecoverOrRejoin is for a node that may have the only copy of some changes.

@@ -179,7 +179,7 @@ func (f *serverFlags) flagSet() *flag.FlagSet {
 	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
 	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
 	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
-	set.StringVar(&f.salvageFile, "salvage", "", "replay a stopped node's snapshot and whole log into a backup `file`, and exit")
+	set.StringVar(&f.salvageFile, "salvage", "", "save all that a stopped node's data directory holds in a backup `file`, and exit")
 	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
 	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
 	set.BoolVar(&f.version, "version", false, "print the version, and exit")
@@ -337,14 +337,19 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}()
 
 	start := time.Now()
+	files, err := openRaftFiles(newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit), log)
+	if err != nil {
+		return withDiskFullAdvice(err)
+	}
 	st, how, err := openStore(dir)
 	if err != nil {
 		return withDiskFullAdvice(err)
 	}
 	st.halt = exit
 	log.Info("state opened", "how", how, "revision", st.applied().Revision, "took", time.Since(start))
-	n, err := startNode(cfg, st, newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit), peers, s, log)
+	n, err := startNode(cfg, st, files, peers, s, log)
 	if err != nil {
+		st.Close() // state.db may be the only full copy, and must not be discarded after a reboot
 		return withDiskFullAdvice(err)
 	}
 

@@ -84,23 +84,17 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 	return n
 }
 
-// startNode opens the Raft storage and starts serving peers on ln. api handles the writes that they
-// forward. A node without Raft state bootstraps or joins in the background (see bootstrapper.run)
-// and has no leader until then.
-func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
+// startNode starts serving peers on ln. api handles the writes that they forward. A node without
+// Raft state bootstraps or joins in the background (see bootstrapper.run) and has no leader until
+// then. After an error, nothing more is applied to the store.
+func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
+	if err := files.checkReaches(st.applied().index); err != nil {
+		return nil, err
+	}
+	d := files.logs.disk
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
-	var err error
-	n.logs, err = openRaftLog(d, st.applied)
-	if err != nil {
-		return nil, err
-	}
-	n.snapshots, err = openSnapshotStore(d, newRaftLogger(logger))
-	if err != nil {
-		return nil, err
-	}
-	if err := n.checkStorage(); err != nil {
-		return nil, err
-	}
+	n.logs, n.snapshots = files.logs, files.snapshots
+	n.logs.applied = st.applied
 	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
 	if err != nil {
 		return nil, err
@@ -203,11 +197,11 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 	conf.TrailingLogs = 1024
 
 	// Skip the restore if the store already contains the latest snapshot.
-	snapshots, err := n.snapshots.List()
+	snapshot, err := n.snapshots.newest()
 	if err != nil {
 		return nil, err
 	}
-	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.applied().index >= snapshots[0].Index
+	conf.NoSnapshotRestoreOnStart = n.store.applied().index >= snapshot.Index
 	return conf, nil
 }
 

@@ -303,7 +303,11 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	st := newTestStore(t, t.TempDir()).st
 	log := slog.New(slog.DiscardHandler)
 	halted := make(chan error, 16)
-	n, err := startNode(cfg, st, newDisk(st.dir, 1, log, func(err error) { halted <- err }), ln, nil, log)
+	files, err := openRaftFiles(newDisk(st.dir, 1, log, func(err error) { halted <- err }), log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, err := startNode(cfg, st, files, ln, nil, log)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -283,6 +284,15 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	return slices.DeleteFunc(metas, func(m *raft.SnapshotMeta) bool { return !complete[m.ID] }), nil
 }
 
+// newest returns the newest snapshot, or the zero value if there is none.
+func (s *snapshotStore) newest() (raft.SnapshotMeta, error) {
+	metas, err := s.List()
+	if len(metas) == 0 {
+		return raft.SnapshotMeta{}, err
+	}
+	return *metas[0], nil
+}
+
 // Open implements raft.SnapshotStore. A corrupt snapshot is fatal, because Raft would either skip
 // it or retry sending it forever. A missing one has just been replaced by a newer snapshot.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
@@ -366,53 +376,88 @@ func (s *snapshotSink) remove() error {
 	return errors.Join(os.RemoveAll(dir+".tmp"), os.RemoveAll(dir))
 }
 
-// checkStorage verifies that the log, snapshots and store are consistent with each other. If they
-// are not, the node has lost data that it acknowledged. For example, a corrupt page in raft.db can
-// make bbolt silently fall back to the previous commit.
-func (n *raftNode) checkStorage() error {
-	snapshots, err := n.snapshots.List()
-	if err != nil {
-		return err
-	}
-	first, err := n.logs.FirstIndex()
-	if err != nil {
-		return err
-	}
-	last, err := n.logs.LastIndex()
-	if err != nil {
-		return err
-	}
-	var snapshotIndex uint64
-	if len(snapshots) > 0 {
-		snapshotIndex = snapshots[0].Index
-	}
-	end := max(last, snapshotIndex)
-	incomplete := func(format string, args ...any) error {
-		return fmt.Errorf("data directory %s is incomplete: %w; %s", n.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
-	}
+// raftFiles are the files from which state.db can be rebuilt.
+type raftFiles struct {
+	logs      *raftLog
+	snapshots *snapshotStore
+}
 
-	if applied := n.store.applied().index; applied > end {
-		return incomplete("the Raft log and snapshots end at entry %d, but state.db has applied entry %d", end, applied)
+// openRaftFiles opens and verifies the log and the snapshots. Call it before openStore: if they are
+// damaged, state.db may be the only full copy of the data, and openStore may delete it.
+func openRaftFiles(d *disk, log *slog.Logger) (f raftFiles, err error) {
+	if f.logs, err = openRaftLog(d, nil); err != nil {
+		return f, err
 	}
-	if first > snapshotIndex+1 {
-		return incomplete("the Raft log begins at entry %d, but the latest snapshot ends at entry %d", first, snapshotIndex)
+	if f.snapshots, err = openSnapshotStore(d, newRaftLogger(log)); err != nil {
+		return f, err
+	}
+	return f, f.verify()
+}
+
+// bounds returns the newest snapshot, which is zero if there is none, and the range of the log.
+func (f raftFiles) bounds() (snapshot raft.SnapshotMeta, first, last uint64, err error) {
+	if snapshot, err = f.snapshots.newest(); err != nil {
+		return snapshot, 0, 0, err
+	}
+	if first, err = f.logs.FirstIndex(); err != nil {
+		return snapshot, 0, 0, err
+	}
+	last, err = f.logs.LastIndex()
+	return snapshot, first, last, err
+}
+
+// verify reads the newest snapshot and every later entry. If one is damaged or missing, the node has
+// lost data that it acknowledged.
+func (f raftFiles) verify() error {
+	snapshot, first, last, err := f.bounds()
+	if err != nil {
+		return err
+	}
+	if snapshot.ID != "" {
+		_, state, err := f.snapshots.Open(snapshot.ID) // verifies the checksum
+		if err != nil {
+			return f.incomplete("snapshot %s: %w", snapshot.ID, err)
+		}
+		state.Close()
+	}
+	if first > snapshot.Index+1 {
+		return f.incomplete("the Raft log begins at entry %d, but the latest snapshot ends at entry %d", first, snapshot.Index)
 	}
 	var e raft.Log
-	if last > 0 && (n.logs.GetLog(first, &e) != nil || n.logs.GetLog(last, &e) != nil) { // Raft would panic
-		return incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
+	if last > 0 && (f.logs.GetLog(first, &e) != nil || f.logs.GetLog(last, &e) != nil) { // Raft would panic
+		return f.incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
+	}
+	for index := snapshot.Index + 1; index < last; index++ {
+		if err := f.logs.GetLog(index, &e); err != nil {
+			return f.incomplete("entry %d of the Raft log: %w", index, err)
+		}
 	}
 
-	_, termErr := n.logs.GetUint64([]byte("CurrentTerm"))
-	_, voteErr := n.logs.GetUint64([]byte("LastVoteTerm"))
-	hasTerm, hasVote := termErr == nil, voteErr == nil
-	if end > 0 && !hasTerm {
-		return incomplete("the Raft term is missing (%w)", termErr)
+	_, termErr := f.logs.GetUint64([]byte("CurrentTerm"))
+	_, voteErr := f.logs.GetUint64([]byte("LastVoteTerm"))
+	isEmpty, hasTerm, hasVote := max(last, snapshot.Index) == 0, termErr == nil, voteErr == nil
+	if !isEmpty && !hasTerm {
+		return f.incomplete("the Raft term is missing (%w)", termErr)
 	}
-	if end == 0 && hasTerm && !hasVote {
+	if isEmpty && hasTerm && !hasVote {
 		// The node crashed during bootstrap, which writes the term first. It is still empty.
-		return n.logs.SetUint64([]byte("CurrentTerm"), 0)
+		return f.logs.SetUint64([]byte("CurrentTerm"), 0)
 	}
 	return nil
+}
+
+// checkReaches returns an error if the files end before an entry that the store has applied. For
+// example, a corrupt page in raft.db can make bbolt silently fall back to the previous commit.
+func (f raftFiles) checkReaches(applied uint64) error {
+	snapshot, _, last, err := f.bounds()
+	if end := max(last, snapshot.Index); err == nil && applied > end {
+		return f.incomplete("the Raft log and snapshots end at entry %d, but state.db has applied entry %d", end, applied)
+	}
+	return err
+}
+
+func (f raftFiles) incomplete(format string, args ...any) error {
+	return fmt.Errorf("data directory %s is incomplete: %w; %s", f.logs.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
 }
 
 // snapshotOnLogGrowth takes a snapshot whenever the log has grown by 64 MiB, so that Raft can

@@ -45,7 +45,7 @@ func TestRaftStorage(t *testing.T) {
 
 	// A node that crashed during bootstrap is still empty.
 	n.logs.SetUint64([]byte("CurrentTerm"), 1)
-	err = n.checkStorage()
+	err = raftFiles{n.logs, n.snapshots}.verify()
 	if has, herr := raft.HasExistingState(n.logs, n.logs, n.snapshots); has || err != nil || herr != nil {
 		t.Errorf("with only a term: got existing state %t (errors %v, %v), want false", has, err, herr)
 	}
@@ -110,7 +110,7 @@ func TestRaftStorage(t *testing.T) {
 		if m.from > 0 {
 			n.logs.StoreLog(&raft.Log{Index: m.from, Term: 1})
 		}
-		if err := n.checkStorage(); (err == nil) != (m.want == "") || err != nil && !strings.Contains(err.Error(), m.want) {
+		if err := (raftFiles{n.logs, n.snapshots}).verify(); (err == nil) != (m.want == "") || err != nil && !strings.Contains(err.Error(), m.want) {
 			t.Errorf("first entry %d, term present %t: got %v, want %q", m.from, m.term, err, m.want)
 		}
 	}

@@ -1,6 +1,9 @@
-// This file implements "confman -salvage", which writes a backup of a stopped node from its Raft
-// snapshot and log. It is the way out for a node that has lost both state.db and its quorum: without
-// a leader, Raft does not know which entries are committed, and so never replays them.
+// This file implements "confman -salvage", which writes a backup of a stopped node. It is the way
+// out for a node that has no quorum and has lost one of its two copies of the data:
+//
+//   - Without state.db, the data is in the Raft snapshot and log. Raft never replays them, because
+//     without a leader it does not know which entries are committed.
+//   - With a damaged snapshot or log, the node does not start, but state.db may be past the damage.
 
 package main
 
@@ -14,20 +17,21 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
 )
 
 // salvage replays the data directory dir into the backup file name. The directory may hold the only
 // copy of the data, so salvage only reads it, and works in a temporary directory beside the backup.
 func salvage(dir, name string, stdout io.Writer) error {
-	switch log, err := os.Stat(filepath.Join(dir, "raft.db")); {
-	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
-	case err != nil:
+	_, err := os.Stat(filepath.Join(dir, "raft.db"))
+	if !errors.Is(err, fs.ErrNotExist) && err != nil {
 		return err
-	case log.Size() == 0: // bbolt would initialize it, and the snapshot would pass for the whole state
-		return fmt.Errorf("the Raft log in %s has been truncated; try another node or an earlier backup", dir)
+	}
+	if err != nil && !fileExists(filepath.Join(dir, "state.db")) {
+		return fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
 	}
 	if name == "-" {
 		return usageErrorf("cannot write a backup to standard output")
@@ -39,6 +43,9 @@ func salvage(dir, name string, stdout io.Writer) error {
 	}
 	if strings.HasPrefix(path, dir+string(filepath.Separator)) {
 		return usageErrorf("%s is inside the node's data directory; write the backup elsewhere", name)
+	}
+	if err := checkOverwritesBackup(name); err != nil {
+		return err
 	}
 	// Unlike lockDir, this does not write to the file. A copy of the directory may lack it.
 	if lock, err := os.Open(filepath.Join(dir, "lock")); err == nil {
@@ -61,15 +68,30 @@ func salvage(dir, name string, stdout io.Writer) error {
 		return err
 	}
 	defer func() { st.db.Close() }() // restoring a snapshot replaces st.db
-	term, index, damage := replayRaftFiles(st)
+	r := openReplay(st)
+	defer r.close()
+	damage := r.run()
+	isAhead, stateErr := restoreStateFile(st, dir)
+	if isAhead && stateErr == nil {
+		damage = r.run()
+	} else if isAhead && damage == nil {
+		damage = errors.New("the Raft log ends before state.db does")
+	}
 	if damage != nil {
-		damage = fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, strings.ReplaceAll(damage.Error(), work, dir))
+		cause, _, _ := strings.Cut(strings.ReplaceAll(damage.Error(), work, dir), "; ") // the rest is advice for a node
+		if stateErr != nil {
+			cause += fmt.Sprintf(", and state.db is unusable (%v)", stateErr)
+		}
+		damage = fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, cause)
 	}
 	if st.applied().Revision == 0 {
 		return cmp.Or(damage, fmt.Errorf("%s holds no changes; try another node or an earlier backup", dir))
 	}
 	if damage != nil { // what precedes the damage may be all there is, but must not pass for complete
 		name += ".partial"
+		if err := checkOverwritesBackup(name); err != nil {
+			return fmt.Errorf("%w; %v", damage, err)
+		}
 	}
 
 	state, h, err := st.copyState()
@@ -90,8 +112,60 @@ func salvage(dir, name string, stdout io.Writer) error {
 	_, err = fmt.Fprintf(stdout, "revision %d is in %s; the log ends at term %d, index %d\n"+
 		"Restore the backup with the highest term, or if the terms are equal, the highest index.\n"+
 		"Its last changes may never have been acknowledged to a client; review them with \"confman log\".\n",
-		h.revision, name, term, index)
+		h.revision, name, r.term, max(st.applied().index, r.snapshot.Index))
 	return err
+}
+
+// checkOverwritesBackup returns an error if the file name holds anything but a backup.
+func checkOverwritesBackup(name string) error {
+	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
+		return nil // nothing would be lost, or replaceFile refuses
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var version int
+	if _, err := fmt.Fscanf(f, "confman-backup %d", &version); err != nil {
+		return usageErrorf("%s exists and is not a backup; choose another name", name)
+	}
+	return nil
+}
+
+// restoreStateFile replaces the contents of st with the state.db in dir, if that has applied more.
+// It fails if the file cannot be trusted or is damaged.
+func restoreStateFile(st *store, dir string) (isAhead bool, err error) {
+	node := &store{dir: dir}
+	inUse, err := mountFingerprint(dir)
+	if err != nil {
+		return false, err
+	}
+	if trusted, _, err := node.checkMarker(inUse); !trusted {
+		return false, cmp.Or(err, errors.New("it is missing, or was not closed cleanly"))
+	}
+	err = recoverTx(node.path(), func() error {
+		db, err := bbolt.Open(node.path(), 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+		if err != nil {
+			return err
+		}
+		defer db.Close()
+		return db.View(func(tx *bbolt.Tx) error {
+			v := &view{tx: tx}
+			if isAhead = v.appliedState().index > st.applied().index; !isAhead {
+				return nil
+			}
+			v.verifyAll()
+			v.verifyChain(eventID{})
+			f, err := os.Open(node.path())
+			if err != nil {
+				return err
+			}
+			defer f.Close()
+			return st.restore(f)
+		})
+	})
+	return isAhead, err
 }
 
 // mirrorRaftFiles makes the log and the snapshots in dir available in work. Opening Raft's storage
@@ -113,6 +187,9 @@ func mirrorRaftFiles(dir, work string) error {
 		return err
 	}
 	from, err := os.Open(filepath.Join(dir, "raft.db"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -125,53 +202,87 @@ func mirrorRaftFiles(dir, work string) error {
 	return errors.Join(err, to.Close())
 }
 
-// replayRaftFiles fills an empty store from the latest snapshot in its directory and every later
-// entry of the log, committed or not. It returns the term and index of the last one.
-func replayRaftFiles(st *store) (term, index uint64, err error) {
+// A replay fills a store from the Raft files in its directory, as far as they can be read.
+type replay struct {
+	raftFiles
+	store    *store
+	snapshot raft.SnapshotMeta // the newest, or zero
+	term     uint64            // of the store's last entry or, if that is damaged, of an earlier one
+
+	snapshotErr, logErr error // why the snapshot or the whole log is unusable
+}
+
+func openReplay(st *store) *replay {
 	// Failures are returned as errors, so there is no need to log or halt.
 	quiet := slog.New(slog.DiscardHandler)
 	d := newDisk(st.dir, 0, quiet, func(error) {})
-	snapshots, err := openSnapshotStore(d, newRaftLogger(quiet))
-	if err != nil {
-		return 0, 0, err
+	r := &replay{store: st}
+	if r.snapshots, r.snapshotErr = openSnapshotStore(d, newRaftLogger(quiet)); r.snapshotErr == nil {
+		r.snapshot, r.snapshotErr = r.snapshots.newest()
 	}
-	metas, err := snapshots.List()
-	if err != nil {
-		return 0, 0, err
+	if d.raftSize.Load() == 0 { // bbolt would initialize it, and the snapshot would pass for the whole state
+		r.logErr = errors.New("the Raft log is missing or has been truncated")
+	} else {
+		r.logs, r.logErr = openRaftLog(d, nil)
 	}
-	if len(metas) > 0 {
-		term, index = metas[0].Term, metas[0].Index
-		_, state, err := snapshots.Open(metas[0].ID)
+	return r
+}
+
+func (r *replay) close() {
+	if r.logs != nil {
+		r.logs.db.Close()
+	}
+}
+
+// run advances the store to the end of the log, committed or not. It returns the damage that
+// stopped it. Damage that the store is already past does not matter.
+func (r *replay) run() error {
+	if r.snapshotErr == nil && r.store.applied().index < r.snapshot.Index {
+		_, state, err := r.snapshots.Open(r.snapshot.ID)
 		if err == nil {
-			err = errors.Join(st.restore(state), state.Close())
+			err = errors.Join(r.store.restore(state), state.Close())
 		}
 		if err != nil {
-			return 0, 0, fmt.Errorf("snapshot %s: %w", metas[0].ID, err)
+			r.snapshotErr = fmt.Errorf("snapshot %s: %w", r.snapshot.ID, err)
 		}
+	}
+	start := r.store.applied().index
+	if r.snapshotErr != nil && start < max(r.snapshot.Index, 1) {
+		return r.snapshotErr
+	}
+	start = max(start, r.snapshot.Index)
+	if r.logErr != nil {
+		return r.logErr
+	}
+	first, err1 := r.logs.FirstIndex()
+	last, err2 := r.logs.LastIndex()
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
 	}
 
-	logs, err := openRaftLog(d, nil)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer logs.db.Close()
-	last, err := logs.LastIndex()
-	if err != nil {
-		return 0, 0, err
-	}
 	// A snapshot from the leader supersedes a log that conflicts with it (Raft paper, figure 13).
 	var e raft.Log
-	if logs.GetLog(index, &e) == nil && e.Term != term {
-		return term, index, nil
+	if start == r.snapshot.Index && r.logs.GetLog(start, &e) == nil && e.Term != r.snapshot.Term {
+		last = start
 	}
-	for ; index < last; index++ {
-		if err := logs.GetLog(index+1, &e); err != nil {
-			return 0, 0, fmt.Errorf("raft entry %d: %w", index+1, err)
-		}
-		if _, err := st.apply([]*raft.Log{&e}); err != nil {
-			return 0, 0, err
-		}
-		term = e.Term
+	if end := max(last, r.snapshot.Index); start > end { // the log may have lost even more
+		return fmt.Errorf("the Raft log ends at entry %d, but state.db has applied entry %d", end, start)
 	}
-	return term, index, nil
+	r.term = r.snapshot.Term
+	for index := start; index > r.snapshot.Index && index >= first; index-- {
+		if r.logs.GetLog(index, &e) == nil {
+			r.term = e.Term
+			break
+		}
+	}
+	for index := start + 1; index <= last; index++ {
+		if err := r.logs.GetLog(index, &e); err != nil {
+			return fmt.Errorf("raft entry %d: %w", index, err)
+		}
+		if _, err := r.store.apply([]*raft.Log{&e}); err != nil {
+			return err
+		}
+		r.term = e.Term
+	}
+	return nil
 }

@@ -121,20 +121,29 @@ func openStore(dir string) (s *store, outcome string, err error) {
 // discards state.db anyway. If it fails, the next start merely waits for a leader, too.
 func (s *store) markComplete() { os.Remove(filepath.Join(s.dir, incompleteMarker)) }
 
-// removeIfUnsafe deletes state.db unless its marker shows that it can be trusted. inUse is the
-// marker that this process will write. If the marker is already inUse, the previous process died
-// but the machine did not restart, so the kernel still has everything that the process wrote.
+// removeIfUnsafe deletes state.db unless it can be trusted.
 func (s *store) removeIfUnsafe(inUse string) (outcome string, err error) {
+	trusted, outcome, err := s.checkMarker(inUse)
+	if err == nil && !trusted {
+		err = os.RemoveAll(s.path())
+	}
+	return outcome, err
+}
+
+// checkMarker reports whether state.db exists and its marker shows that it can be trusted. inUse is
+// the marker that this process would write. If the marker is already inUse, the previous process
+// died but the machine did not restart, so the kernel still has everything that the process wrote.
+func (s *store) checkMarker(inUse string) (trusted bool, outcome string, err error) {
 	_, err = os.Stat(s.path())
 	if errors.Is(err, fs.ErrNotExist) {
-		return "new", nil
+		return false, "new", nil
 	}
 	if err != nil {
-		return "", err
+		return false, "", err
 	}
 	marker, err := os.ReadFile(filepath.Join(s.dir, "state.mark"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
+		return false, "", err
 	}
 
 	switch string(marker) {
@@ -143,13 +152,13 @@ func (s *store) removeIfUnsafe(inUse string) (outcome string, err error) {
 	case inUse:
 		outcome = "kept after a killed process"
 	case markerOpening, markerCorrupt:
-		return rebuildAfterCorruption, os.Remove(s.path())
+		return false, rebuildAfterCorruption, nil
 	}
 	// The kernel drops pages that it failed to write back, and reports that to the next fsync.
 	if outcome == "" || syncFile(s.path()) != nil {
-		return rebuildAfterUncleanStop, os.Remove(s.path())
+		return false, rebuildAfterUncleanStop, nil
 	}
-	return outcome, nil
+	return true, outcome, nil
 }
 
 func (s *store) writeMarker(marker string) error {
