@@ -607,6 +607,29 @@ func BenchmarkWrites(b *testing.B) {
 	}
 }
 
+// BenchmarkBatches compares PATCH with batches that set one key of the same namespace, without a
+// precondition and with one, as "confman set" sends.
+func BenchmarkBatches(b *testing.B) {
+	confman := startConfman(b)
+	variant := func(name, line, format string) *benchSystem {
+		s := *confman
+		s.name = name
+		s.ops = map[string]benchOp{"write": {request: func() *requestTemplate {
+			zeros := strings.Repeat("0", numberWidth)
+			body := fmt.Sprintf(format, "k"+zeros, strings.Repeat("x", benchValueSize-numberWidth)+zeros)
+			text := fmt.Sprintf("%s HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nContent-Length: %d\r\n\r\n%s", line, adminKey, len(body), body)
+			return &requestTemplate{[]byte(text), strings.Index(text, "k"+zeros) + 1, strings.Index(text, "x"+zeros) + 1}
+		}}}
+		return &s
+	}
+	systems := []*benchSystem{
+		variant("patch", "PATCH /api/v1/config/bench", `{%q:%q}`),
+		variant("confman", "POST /api/v1/batch/bench", `{"changes":{%q:{"value":%q}}}`),
+		variant("conditional", "POST /api/v1/batch/bench", `{"changes":{%q:{"value":%q},"AGE_RECIPIENTS":{"ifRevision":0}}}`),
+	}
+	reportResults(b, compareSystems(b, benchLoad{op: "write", role: "leader", clients: 64}, systems...), systems, "patch")
+}
+
 // BenchmarkRules compares writes that match one of 1,000 validation rules with writes to a
 // namespace without rules.
 func BenchmarkRules(b *testing.B) {

@@ -30,6 +30,11 @@ const (
 	headerDeadline = "Confman-Deadline"
 )
 
+// maxForwardedBodyBytes limits the body of a forwarded write. Limits.MaxBodyBytes applies to what the
+// client sent, and the follower has checked that. Encrypting and encoding it again makes it larger,
+// so this leaves room for the largest write even if JSON needs six bytes for each of its characters.
+const maxForwardedBodyBytes = 8 * maxChangedBytes
+
 // strippedRequestHeaders are not forwarded to the leader.
 var strippedRequestHeaders = []string{
 	// These apply to the client's connection only.

@@ -695,6 +695,9 @@ func (c *request) readBody() error {
 	}
 	limit := int64(c.s.cfg.Limits.MaxBodyBytes)
 	hint := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
+	if c.r.Context().Value(peerConnKey{}) != nil {
+		limit, hint = maxForwardedBodyBytes, "change fewer keys at a time"
+	}
 	if c.isPublicWrite() {
 		limit = min(limit, maxPublicBodyBytes)
 		hint = "send only the login code and the verifier"

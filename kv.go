@@ -198,24 +198,59 @@ const batchPath = "/api/v1/batch/{ns}"
 
 // writeBatch sets and deletes keys in one revision, exactly as given, if all preconditions hold.
 func (s *server) writeBatch(c *request) error {
-	batch, err := c.batch()
+	batch, _, err := c.batch()
+	if err != nil {
+		return err
+	}
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
 	keys := slices.Sorted(maps.Keys(batch.Changes))
-	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, _ error) {
-		for _, key := range keys {
-			ch := batch.Changes[key]
-			if err := v.checkRevision(c.ns, key, ch.IfRevision); err != nil {
-				return nil, extras, err
-			}
-			if ch.Value != nil || ch.Delete {
-				changes = append(changes, change{key, ch.Value, ch.Type})
-			}
+	var changes []change
+	for _, key := range keys {
+		if ch := batch.Changes[key]; ch.Value != nil || ch.Delete {
+			changes = append(changes, change{key, ch.Value, ch.Type})
 		}
+	}
+
+	// A command can hold no precondition on a key, and too many changes may fit without their no-ops.
+	isConditional := cond.isSet() || batch.has(func(ch batchChange) bool { return ch.IfRevision != nil })
+	if isConditional || len(changes) > maxChanges || c.opts.dryRun {
+		return s.updateKeys(c, func(v *view) (_ []change, extras responseExtras, _ error) {
+			for _, key := range keys {
+				if err := v.checkRevision(c.ns, key, batch.Changes[key].IfRevision); err != nil {
+					return nil, extras, err
+				}
+			}
+			extras.addTemporary(v.temporaryValues(c.ns, changes))
+			return v.withoutNoops(c.ns, slices.Clone(changes)), extras, nil
+		})
+	}
+
+	// This batch depends on nothing, so it can share a log entry with other writes to its namespace.
+	extras, err := inView(s.store, func(v *view) (extras responseExtras) {
 		extras.addTemporary(v.temporaryValues(c.ns, changes))
-		return v.withoutNoops(c.ns, changes), extras, nil
+		return extras
 	})
+	if err != nil {
+		return err
+	}
+	res, err := s.propose(c, &command{Op: opPatch, NS: c.ns, Changes: changes})
+	if err != nil {
+		return err
+	}
+	return c.sendWriteResult(opPatch, res, extras)
+}
+
+// has reports whether any change of the batch satisfies f.
+func (b batchWrite) has(f func(batchChange) bool) bool {
+	for _, ch := range b.Changes {
+		if f(ch) {
+			return true
+		}
+	}
+	return false
 }
 
 // withoutNoops removes the changes that have no effect, so that they do not count towards the limits

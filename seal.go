@@ -35,13 +35,19 @@ func (c *request) entryChange() (change, error) {
 
 var errSealsRecipients = errBadRequest.errorf("%s lists the recipients and cannot be encrypted; omit seal", recipientsKey)
 
-// batch returns the body of a batch write. If it has secrets for the stored recipients, it also
-// requires that those have not changed.
-func (c *request) batch() (batchWrite, error) {
-	batch, err := c.parseBatch()
-	if err != nil {
-		return batch, err
+// batch returns the body of a batch write, and whether it has encrypted any of it.
+func (c *request) batch() (batch batchWrite, sealed bool, err error) {
+	batch, err = c.parseBatch()
+	if err != nil || !batch.has(func(ch batchChange) bool { return ch.Seal }) {
+		return batch, false, err
 	}
+	batch, err = c.sealBatch(batch)
+	return batch, true, err
+}
+
+// sealBatch encrypts the values that ask for it. If that is for the stored recipients, the result
+// also requires that those have not changed.
+func (c *request) sealBatch(batch batchWrite) (batchWrite, error) {
 	list := batch.Changes[recipientsKey]
 	if list.Seal {
 		return batch, errSealsRecipients
@@ -166,8 +172,11 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	switch {
 	case isBatch:
 		var batch batchWrite
-		if batch, err = c.batch(); err == nil {
+		var sealed bool
+		if batch, sealed, err = c.batch(); err == nil && sealed {
 			w.body, err = json.Marshal(batch)
+		} else if err == nil {
+			w.body = c.rawBody
 		}
 	case c.key != "":
 		var ch change

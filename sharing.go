@@ -163,6 +163,11 @@ func (s *server) checkKeyLists(c *request, cmd *command) error {
 	return nil
 }
 
+// touchesSharingRules reports whether c writes a rule or "always".
+func (c *command) touchesSharingRules() bool {
+	return c.NS == namesNamespace && slices.ContainsFunc(c.Changes, func(ch change) bool { return decidesRecipients(ch.Key) })
+}
+
 // guardSharing checks a command against the sharing rules, and keeps them from changing until the
 // caller passes the command's error to done. It may add a change of AGE_RECIPIENTS to cmd.
 func (s *server) guardSharing(c *request, cmd *command) (notes responseExtras, done func(error), err error) {
@@ -170,7 +175,7 @@ func (s *server) guardSharing(c *request, cmd *command) (notes responseExtras, d
 		return notes, nil, err
 	}
 	mode := sharedLock
-	if cmd.NS == namesNamespace && slices.ContainsFunc(cmd.Changes, func(ch change) bool { return decidesRecipients(ch.Key) }) {
+	if cmd.touchesSharingRules() {
 		mode = exclusiveLock
 	} else if !slices.ContainsFunc(cmd.Changes, change.isSecret) {
 		return notes, func(error) {}, nil
@@ -215,11 +220,25 @@ func (s *server) checkSharing(c *request, cmd *command) (notes responseExtras, e
 	case c.opts.dryRun:
 		return notes, s.node.checkOpSupported(opShare)
 	}
-	if _, err = s.node.proposeInternal(&command{Op: opShare}); errors.Is(err, errOutcomeUnknown) {
+	return notes, s.enforceSharing(c, cmd)
+}
+
+// enforceSharing proposes opShare ahead of cmd, which stores the first rule. The store format cannot
+// be lowered again, so it first makes sure that the state machine will accept cmd. The caller's
+// exclusive lock on the namespace keeps that true.
+func (s *server) enforceSharing(c *request, cmd *command) error {
+	if err := s.awaitReadIndex(c, withBarrier); err != nil { // a write that has timed out holds no lock
+		return err
+	}
+	if _, err := s.dryRun(c, cmd, nil); err != nil {
+		return err
+	}
+	_, err := s.node.propose(&command{Op: opShare, Actor: cmd.Actor, CorrelationID: cmd.CorrelationID}, c.deadline())
+	if errors.Is(err, errOutcomeUnknown) {
 		s.sharingInDoubt.Store(true)
 		err = errUnavailable.errorf("timed out before the sharing rule was stored, so nothing was changed; try again")
 	}
-	return notes, err
+	return err
 }
 
 // checkRuleChanges checks a write to confman.names. isFirst reports that it needs opShare.

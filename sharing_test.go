@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"net/url"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -256,6 +257,51 @@ func TestFirstRuleNeedsEveryNode(t *testing.T) {
 	s.want(200, adminKey, "PATCH", names, rule)
 	follower.kill()
 	s.n.put(t, namesNamespace, "...rule/dev/ana", s.writer)
+}
+
+// TestRefusedRuleKeepsFormat checks that a first rule raises the store format only if it is stored,
+// even while other writes invalidate its precondition.
+func TestRefusedRuleKeepsFormat(t *testing.T) {
+	s := newSharingTest(t, 1)
+	const names, key = "/api/v1/config/" + namesNamespace, "...rule/prod/hosts"
+	s.n.put(t, namesNamespace, alwaysRecipient, s.spare)
+	s.n.put(t, "dev", key, s.host)
+	format := func() uint32 {
+		s.n.stop()
+		defer s.c.start()
+		db, _, err := openStateDB(filepath.Join(s.n.data, "state.db"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer db.Close()
+		format, _ := inView(&store{db: db}, (*view).format)
+		return format
+	}
+	for _, w := range everyWrite(namesNamespace, key, s.host) {
+		if strings.HasPrefix(w.path, "/v1/") {
+			continue // it has no If-Match
+		}
+		for _, header := range [][]string{{"If-Match", `"999"`}, {headerDeadline, "1"}} {
+			if a, err := do(w.method, s.n.url+"/api/v1/"+w.path, adminKey, w.body, header...); err != nil || a.status < 400 {
+				t.Errorf("%s %s with %s: got %v, %v; want a refusal", w.method, w.path, header[0], a, err)
+			}
+		}
+	}
+	if got := format(); got != 1 {
+		t.Fatalf("after refused rules: got format %d, want 1", got)
+	}
+
+	stored := false
+	for round := 0; round < 20 && !stored; round++ {
+		etag := fmt.Sprintf(`"%d"`, s.n.put(t, namesNamespace, "busy", fmt.Sprint(round)).Revision)
+		var other sync.WaitGroup
+		other.Go(func() { do("PUT", s.n.url+names+"/busy?raw", adminKey, "other") })
+		stored = s.n.request(t, "PATCH", names, fmt.Sprintf(`{%q:%q}`, key, s.host), "If-Match", etag).status == 200
+		other.Wait()
+		if got := format(); stored != (got == ops[opShare].format) {
+			t.Fatalf("rule stored: %t, but the format is %d", stored, got)
+		}
+	}
 }
 
 // TestRuleChangesAreOrdered checks that every secret matches the rule at its place in the log.

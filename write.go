@@ -83,7 +83,11 @@ func (s *server) writeKeys(c *request, cmd *command) error {
 // is too large, does not fit on the disks, violates a rule, or whose API key has been revoked.
 func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if cmd.NS != "" && !c.opts.dryRun {
-		unlock, err := s.node.namespaces.lock(cmd.NS, sharedLock, c.deadline())
+		mode := sharedLock
+		if cmd.touchesSharingRules() { // see enforceSharing
+			mode = exclusiveLock
+		}
+		unlock, err := s.node.namespaces.lock(cmd.NS, mode, c.deadline())
 		if err != nil {
 			return nil, err
 		}
@@ -92,7 +96,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	return s.proposeLocked(c, cmd)
 }
 
-// proposeLocked is propose for a caller that has locked the namespace.
+// proposeLocked is propose for a caller that has locked the namespace, or for a dry run.
 func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error) {
 	if err := cmd.prepareChanges(); err != nil {
 		return nil, err
@@ -301,8 +305,8 @@ func (s *server) updateKeys(c *request, plan func(*view) ([]change, responseExtr
 // has not changed since, so no concurrent write is lost, and a copy of another namespace is a
 // consistent snapshot.
 //
-// The first attempt is optimistic. If the namespace has changed, other writes to it wait for the
-// second, so that they cannot starve the request.
+// Other writes to the namespace wait from before the plan until it is applied, so that no command is
+// replicated only to be rejected. A dry run makes them wait only if one has spoiled its first attempt.
 func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error)) (*result, error) {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -312,7 +316,7 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
-	attempt := func(propose func(*request, *command) (*result, error)) (res *result, retry bool, err error) {
+	attempt := func() (res *result, retry bool, err error) {
 		cmd := &command{Op: opPatch, NS: c.ns}
 		err = c.view(func(v *view) (err error) {
 			cmd.If, err = v.pinNamespace(c.ns, cond)
@@ -325,30 +329,32 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 		if err != nil {
 			return nil, false, err
 		}
-		res, err = propose(c, cmd)
+		res, err = s.proposeLocked(c, cmd)
 		return res, errors.Is(err, errPrecondition), err
 	}
 
 	s.redacting.RLock() // before the namespace, as in redactKey
 	defer s.redacting.RUnlock()
-	res, retry, err := attempt(s.propose)
-	if !retry {
-		return res, err
+	if c.opts.dryRun {
+		if res, retry, err := attempt(); !retry {
+			return res, err
+		}
 	}
 	unlock, err := s.node.namespaces.lock(c.ns, exclusiveLock, c.deadline())
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	for retry { // a write that has timed out holds no lock, and may still be applied
-		res, retry, err = attempt(s.proposeLocked)
+	for { // a write that has timed out holds no lock, and may still be applied
+		if res, retry, err := attempt(); !retry {
+			return res, err
+		}
 	}
-	return res, err
 }
 
 // namespaceLocks lets one write to a namespace make the others wait. The locks only ensure
-// progress: correctness depends on the conditions of commands. The exception is the lock of
-// guardSharing, which is always taken last. Waiters are served in order.
+// progress: correctness depends on the conditions of commands. The exceptions are enforceSharing,
+// and the lock of guardSharing, which is always taken last. Waiters are served in order.
 type namespaceLocks struct {
 	mu    sync.Mutex // guards locks and their users
 	locks map[string]*namespaceLock

@@ -59,20 +59,104 @@ func TestImportDuringWrites(t *testing.T) {
 	n.get(t, "app", "KEY_499")
 
 	n.stop()
+	if got := n.countInRaftLog(t, `"KEY_499"`); got != imports {
+		t.Errorf("the Raft log has %d copies of %d imports, want one of each", got, imports)
+	}
+}
+
+// countInRaftLog returns how often text appears in the log entries of a stopped node.
+func (n *node) countInRaftLog(t *testing.T, text string) (count int) {
+	t.Helper()
 	db, err := bbolt.Open(filepath.Join(n.data, "raft.db"), 0o600, &bbolt.Options{ReadOnly: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	attempts := 0
 	db.View(func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte("logs")).ForEach(func(_, entry []byte) error {
-			attempts += bytes.Count(entry, []byte(`"KEY_499"`))
+			count += bytes.Count(entry, []byte(text))
 			return nil
 		})
 	})
-	if attempts < imports || attempts > 2*imports {
-		t.Errorf("the Raft log has %d copies of %d imports, want 1 or 2 of each", attempts, imports)
+	return count
+}
+
+// TestConcurrentBatches checks that batches for separate keys of a namespace all succeed, that each
+// is replicated once, and that only those with a precondition depend on the namespace.
+func TestConcurrentBatches(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withConfig("Cluster", "RequestTimeout", 60_000)).nodes[0]
+	const each = 30
+	var writers sync.WaitGroup
+	var winners atomic.Int32
+	for i := range each {
+		for _, change := range []string{
+			fmt.Sprintf(`"plain-%d":{"value":"v"}`, i),
+			fmt.Sprintf(`"guarded-%d":{"value":"v","ifRevision":0}`, i),
+			fmt.Sprintf(`"contested":{"value":"%d","ifRevision":0}`, i),
+		} {
+			writers.Go(func() {
+				a, err := do("POST", n.url+"/api/v1/batch/app", adminKey, `{"changes":{`+change+`}}`)
+				isContested := strings.Contains(change, "contested")
+				if err != nil || a.status != 200 && !(isContested && a.status == 412) {
+					t.Errorf("%s: got %v, %v", change, a, err)
+				} else if isContested && a.status == 200 {
+					winners.Add(1)
+				}
+			})
+		}
+	}
+	writers.Wait()
+	if got := len(n.entriesByKey(t, "app")); got != 2*each+1 || winners.Load() != 1 {
+		t.Errorf("got %d keys and %d winners, want %d and 1", got, winners.Load(), 2*each+1)
+	}
+	n.stop()
+	for text, want := range map[string]int{`"plain-`: each, `"guarded-`: each, `"contested"`: 1, `"if":`: each + 1} {
+		if got := n.countInRaftLog(t, text); got != want {
+			t.Errorf("the Raft log has %s %d times, want %d", text, got, want)
+		}
+	}
+}
+
+// TestBatchOfNoops checks that changes without an effect do not count towards maxChanges.
+func TestBatchOfNoops(t *testing.T) {
+	t.Parallel()
+	var body strings.Builder
+	for i := range maxChanges {
+		fmt.Fprintf(&body, `"%d":{"delete":true},`, i)
+	}
+	a := sharedNode(t).request(t, "POST", "/api/v1/batch/batch-of-noops", `{"changes":{`+body.String()+`"k":{"value":"v"}}}`)
+	if a.status != 200 {
+		t.Errorf("got %v, want 200", a)
+	}
+}
+
+// TestBodyLimitOnEveryNode checks that Limits.MaxBodyBytes applies to what the client sends, even if
+// a follower forwards something larger.
+func TestBodyLimitOnEveryNode(t *testing.T) {
+	t.Parallel()
+	const limit = 2000
+	c := startCluster(t, 2, stableLeader, withLimits("MaxValueBytes", limit, "MaxBodyBytes", limit))
+	c.leader().put(t, "app", recipientsKey, newIdentity(t).Recipient().String())
+	for _, tc := range []struct{ method, path, open, item, close string }{
+		{"POST", "batch/app", `{"changes":{`, `"K%d":{"value":"v"},`, `"k":{"delete":true}}}`},
+		{"POST", "batch/app", `{"changes":{`, `"K%d":{"value":"v","seal":true},`, `"k":{"delete":true}}}`},
+		{"PATCH", "config/app?seal", `{`, `"K%d":"a longer value",`, `"k":null}`},
+		{"PATCH", "config/app?raw&seal", "", "K%d=a-longer-value\n", ""},
+		{"PATCH", "config/app?raw&format=yaml&seal&key=K0", "", "K%d: a longer value\n", ""},
+	} {
+		body := tc.open
+		for i := 0; len(body) < limit-100; i++ {
+			body += fmt.Sprintf(tc.item, i)
+		}
+		body += tc.close
+		for _, n := range c.nodes {
+			for size, want := range map[int]int{limit: 200, limit + 1: 413} {
+				if a := n.request(t, tc.method, "/api/v1/"+tc.path, body+strings.Repeat("\n", size-len(body))); a.status != want {
+					t.Errorf("%s with %d bytes of %s on %s: got %v, want %d", tc.path, size, tc.item, n.id, a, want)
+				}
+			}
+		}
 	}
 }
 
