@@ -92,7 +92,7 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 		filter.ns = args[0]
 	}
 	if len(args) == 2 {
-		if filter.key, err = c.resolveKey(ctx, reference{ns: args[0]}, args[1]); err != nil {
+		if filter.key, err = c.resolveLoggedKey(ctx, args[0], args[1]); err != nil {
 			return err
 		}
 	}
@@ -127,6 +127,34 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 		warnf("no matching changes")
 	}
 	return nil
+}
+
+// resolveLoggedKey is like resolveKey, but also finds a deleted key by its variable name. That takes
+// a pass over the namespace's audit log, so it is the last resort.
+func (c *cli) resolveLoggedKey(ctx context.Context, ns, name string) (string, error) {
+	key, err := c.resolveKey(ctx, reference{ns: ns}, name)
+	if err != nil || key != name || name == "" || envName(name) != name {
+		return key, err
+	}
+	for range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: name, pageSize: "1"}) {
+		return name, nil // after an error too, which the caller's own request reports
+	}
+	if exists, _ := c.hasKey(ctx, reference{ns: ns}, name); exists { // its history has been trimmed
+		return name, nil
+	}
+	var found []string
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, pageSize: "1000"}) {
+		if err != nil {
+			return "", err
+		}
+		if e.Key != "" && envName(e.Key) == name && !slices.Contains(found, e.Key) {
+			found = append(found, e.Key)
+		}
+	}
+	if len(found) > 1 {
+		return "", fmt.Errorf("%s is the variable name of the deleted keys %s; name one of them", name, joinKeys(found))
+	}
+	return cmp.Or(strings.Join(found, ""), name), nil
 }
 
 // parseTimeFlags converts -since and -until to the API's syntax. -until includes the whole of a

@@ -791,7 +791,7 @@ func (c *redactCmd) previewKey(ctx context.Context, ns, name string) (key string
 	if !isNotFound(err) {
 		return name, preview, err
 	}
-	if key, err = c.resolveKey(ctx, reference{ns: ns}, name); err != nil {
+	if key, err = c.resolveLoggedKey(ctx, ns, name); err != nil {
 		return "", preview, err
 	}
 	preview, err = c.redactHistory(ctx, ns, key, true)
