@@ -130,9 +130,18 @@ func (ls layers) mergedVariables() (variables map[string]typedValue, notes []str
 	}
 	merged, err := m.result()
 	variables = map[string]typedValue{}
+	spellings := groupKeys(merged, dotnetID)
 	for i := range ls {
 		own := maps.Clone(merged)
 		maps.DeleteFunc(own, func(_ string, v layerValue) bool { return v.layer != i })
+		for key, v := range maps.Clone(own) { // variable names ignore case, so DB__HOST stands for Db/Host
+			for _, other := range spellings[dotnetID(key)] {
+				if _, isTaken := own[other]; hasDotnetLevels(key) && merged[other].layer < i && !isTaken {
+					delete(own, key)
+					own[other] = v
+				}
+			}
+		}
 		keys, _, index := processNaming.names(maps.Keys(own))
 		for name, key := range keys {
 			variables[name] = own[key].typedValue

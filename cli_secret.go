@@ -85,16 +85,26 @@ func newEncryptedFile(current namespaceData, values, types, keys map[string]stri
 }
 
 // predecessors returns a function that finds the entry whose place a key takes: its own or, for a new
-// key, a secret with the same variable name. Both spellings probably hold the same credential, so
-// the new one must be encrypted too. The entry is zero if there is none.
+// key, a secret with the same variable name, also in .NET's spelling. Both probably hold the same
+// credential, so the new one must be encrypted too. The entry is zero if there is none.
 func predecessors(current namespaceData) func(key string) entry {
-	secrets := map[string]entry{} // by variable name
+	secrets, byDotnetID := map[string]entry{}, map[string]entry{} // the first by variable name
 	for _, key := range slices.Sorted(maps.Keys(current.entries)) {
-		if e := current.entries[key]; isEncrypted(e.Value) && secrets[envName(key)].Key != envName(key) {
+		e := current.entries[key]
+		if !isEncrypted(e.Value) {
+			continue
+		}
+		if byDotnetID[dotnetID(key)] = e; secrets[envName(key)].Key != envName(key) {
 			secrets[envName(key)] = e
 		}
 	}
-	return func(key string) entry { return cmp.Or(current.entries[key], secrets[envName(key)]) }
+	return func(key string) entry {
+		e := cmp.Or(current.entries[key], secrets[envName(key)])
+		if e.Key == "" && hasDotnetLevels(key) {
+			return byDotnetID[dotnetID(key)]
+		}
+		return e
+	}
 }
 
 // encryptFlatFile encrypts the selected settings of a file and those that are already secrets in the

@@ -138,6 +138,9 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	for _, name := range names {
 		names = slices.AppendSeq(names, keyAncestors(name)) // see deleteEmptyParents
 	}
+	if slices.ContainsFunc(names, hasDotnetLevels) { // the secret that it names can have many variable names
+		names = nil
+	}
 	return c.writeFile(ctx, ns, names, func(current namespaceData) (encryptedFile, error) {
 		file, err := c.encryptFlatFile(ctx, f, current, c.toEncrypt, false)
 		for _, setting := range settings {

@@ -435,6 +435,16 @@ func targetSpellings(keys []string, preview []difference, target namespaceData) 
 		delete(untouched, d.Key) // it may be an empty parent
 	}
 	spellings, err := respell(untouched, added, settingID)
+	if err != nil {
+		return nil, describeProblem(err)
+	}
+	secrets, err := secretSpellings(namespaceData{entries: untouched}.typedValues(), added)
+	maps.Copy(spellings, secrets)
+	for _, same := range groupKeys(spellings, func(key string) string { return spellings[key] }) {
+		if len(same) > 1 {
+			return nil, fmt.Errorf("%s and %s both refer to the key %s; copy only one", same[0], same[1], spellings[same[0]])
+		}
+	}
 	return spellings, describeProblem(err)
 }
 

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/go-json-experiment/json"
+	"github.com/google/go-cmp/cmp"
 )
 
 // A realParser is a command that prints one line of canonical JSON for each file in its arguments.
@@ -73,6 +74,83 @@ func (p realParser) parse(t *testing.T, paths []string) []string {
 		t.Fatalf("%s: got %d lines for %d files: %v", p, len(lines), len(paths), err)
 	}
 	return lines
+}
+
+// TestDotnetOverrides gives .NET a file and variables that override it, and the same as layers to
+// "confman run". .NET must read the same settings from the resulting file, and from -env dotnet.
+func TestDotnetOverrides(t *testing.T) {
+	t.Parallel()
+	const base = `{"ConnectionStrings": {"Default": "dev-db", "Cache": "dev-cache"}, "License": {"Code": "none"},
+		"Logging": {"LogLevel": {"Microsoft.Hosting": "Warning"}}, "Routes": {"/api": "a", "Home": {"Page": "b"}},
+		"Serilog": {"Sinks": [{"Name": "File", "Path": "dev.log", "Args": {"Keep": 7}, "Tags": ["a", "b"]}, {"Name": "Console"}]}}`
+	overrides := map[string]string{
+		"ConnectionStrings__Default": "prod-db", "CONNECTIONSTRINGS__CACHE": "prod-cache", "Logging__LogLevel__Microsoft.Hosting": "Error",
+		"Routes__Home__Page": "c", "Serilog__Sinks__0__Path": "prod.log", "Serilog:Sinks:0:Args:Keep": "30",
+		"serilog__sinks__0__tags__1": "z", "Serilog:Sinks:1:Args:Theme": "dark", "License__Code": "rotated",
+	}
+	parser := buildASPNETParser(t)
+	s := newShell(t, adminKey, sharedNode(t))
+	read := func(file string, variables map[string]string) (settings map[string]*string) {
+		p := realParser{"env"}
+		for name, value := range variables {
+			p = append(p, "PARSE_"+name+"="+value)
+		}
+		// .NET ignores case, and lists a name in either spelling.
+		line := strings.ToLower(append(p, parser...).parse(t, []string{filepath.Join(s.dir, file)})[0])
+		if err := json.Unmarshal([]byte(line), &settings); err != nil {
+			t.Fatal(err)
+		}
+		maps.DeleteFunc(settings, func(name string, _ *string) bool { return name == "routes:/api" }) // a variable has __ there
+		return settings
+	}
+	s.writeText("base.json", base)
+	s.writeText("empty.json", "{}")
+	want := read("base.json", overrides)
+	if v := want["serilog:sinks:0:path"]; v == nil || *v != "prod.log" {
+		t.Fatal(".NET has not read the variables")
+	}
+
+	identity := newIdentity(t)
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=", "CONFMAN_AGE_KEY="+identity.String())
+	write := func(args ...string) { // with notes about the secret
+		if code, _, stderr := s.run("", args...); code != 0 {
+			t.Fatalf("%s: %s", args, stderr)
+		}
+	}
+	write("import", "dotnet-base", "base.json")
+	write("set", "dotnet-prod", recipientsKey+"="+identity.Recipient().String())
+	s.writeText("secret.json", `{"License": {"Code": "old"}}`)
+	write("import", "dotnet-prod", "secret.json", "-secret")
+	args := []string{"set", "dotnet-prod"}
+	for name, value := range overrides {
+		args = append(args, name+"="+value)
+	}
+	write(args...)
+	if log := s.mustRun("log", "dotnet-prod", "-json"); strings.Contains(log, "rotated") {
+		t.Errorf("the secret is in the log: %s", log)
+	}
+
+	s.mustRun("run", "-once", "-file", "appsettings.json", "dotnet-base,dotnet-prod")
+	if diff := cmp.Diff(want, read("appsettings.json", nil)); diff != "" {
+		t.Errorf("-file (-want +got):\n%s", diff)
+	}
+	variables := map[string]string{}
+	for _, line := range found(s.mustRun("run", "-once", "-env", "dotnet", "dotnet-base,dotnet-prod", "--", "env"), `(?m)^([^=\n]*[^_\n]__[^_=\n]+.*)$`) {
+		if name, value, _ := strings.Cut(line, "="); !strings.Contains(name, "___") {
+			variables[name] = value
+		}
+	}
+	if diff := cmp.Diff(want, read("empty.json", variables)); diff != "" {
+		t.Errorf("-env dotnet (-want +got):\n%s", diff)
+	}
+
+	// .NET would keep the other fields of a replaced item, so the warning must name what it now lacks.
+	s.writeText("short.json", `{"Serilog": {"Sinks": [{"Path": "prod.log"}]}}`)
+	s.mustRun("import", "dotnet-short", "short.json")
+	_, _, stderr := s.run("", "run", "-once", "-file", "appsettings.json", "dotnet-base,dotnet-short")
+	if _, isKept := read("appsettings.json", nil)["serilog:sinks:0:name"]; isKept || !strings.Contains(stderr, "drops Serilog:Sinks:0:Name") {
+		t.Errorf("after replacing the array, .NET has the name: %t; got the warning %q", isKept, stderr)
+	}
 }
 
 // A sampleFile is the input of a round trip.

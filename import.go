@@ -158,7 +158,12 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 		_, isListed := listed[key]
 		return isDeleted || relativeOf(key) != "" || prune && !isListed && !isEncrypted(old.Value)
 	})
-	spellings, err := respell(staying, listed, (&merger{ignoreCase: f.ignoreCase}).id)
+	spellings, err := respell(staying, listed, (&merger{isDotnet: f.ignoreCase}).id)
+	if err != nil {
+		return nil, nil, err
+	}
+	secrets, err := secretSpellings(staying, listed)
+	maps.Copy(spellings, secrets)
 	var respelled []string
 	for _, name := range names {
 		if key, ok := spellings[keys[name]]; ok {

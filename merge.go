@@ -54,8 +54,7 @@ func respell[V any](base, over map[string]V, id func(string) string) (map[string
 		switch {
 		case len(found) == 0:
 		case len(found) > 1:
-			return nil, errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other",
-				key, found[0], found[1])
+			return nil, ambiguousKeyError(key, found)
 		case claimed[found[0]] != "":
 			return nil, errConflict.quotef("%s and %s both refer to the key %s; remove one", claimed[found[0]], key, found[0])
 		default:
@@ -63,6 +62,10 @@ func respell[V any](base, over map[string]V, id func(string) string) (map[string
 		}
 	}
 	return spellings, nil
+}
+
+func ambiguousKeyError(key string, found []string) error {
+	return errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other", key, found[0], found[1])
 }
 
 // A layerValue is a value in a merge, with its origin.
@@ -78,13 +81,13 @@ type layerValue struct {
 // A merger merges layers. While it does, a field of an object that is stored whole can be a key of
 // its own, even if its name is invalid; result joins such fields again.
 type merger struct {
-	ignoreCase bool
-	values     map[string]layerValue // by the spelling of the earliest layer
-	notes      []string
+	isDotnet bool                  // letter case is ignored, and a key can change an item of an array
+	values   map[string]layerValue // by the spelling of the earliest layer
+	notes    []string
 }
 
 func (m *merger) id(key string) string {
-	if m.ignoreCase {
+	if m.isDotnet {
 		key = strings.ToLower(key)
 	}
 	return settingID(key)
@@ -99,7 +102,7 @@ func looseID(key string) string { return wordSeparators.Replace(strings.ToLower(
 // keys that allows accepts.
 func (m *merger) add(ns string, over map[string]layerValue, allows func(key string) bool) error {
 	warn := func(format string, args ...any) { m.notes = append(m.notes, ns+": "+fmt.Sprintf(format, args...)) }
-	groups := groupKeys(over, m.id)
+	groups := groupKeys(over, m.nestedID)
 	for _, id := range slices.Sorted(maps.Keys(groups)) {
 		if keys := groups[id]; len(keys) > 1 {
 			warn("%s name the same setting, so the application may read either; delete one", strings.Join(keys, " and "))
@@ -108,6 +111,9 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	if len(m.values) == 0 {
 		m.values = over
 		return nil
+	}
+	if err := m.applyDotnetKeys(over, warn); err != nil {
+		return fmt.Errorf("%s: %s", ns, asProblem(err).detail)
 	}
 	for m.openObjects(m.values, over) || m.openObjects(over, m.values) {
 	}
@@ -122,17 +128,20 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	}
 	maps.Copy(replacedBy, m.removeLists(over))
 
-	findRival, changed := m.rivalFinder(), slices.Collect(maps.Keys(replacedBy))
+	findRival, findSection, changed := m.rivalFinder(), m.sectionFinder(), slices.Collect(maps.Keys(replacedBy))
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		v, target := over[key], cmp.Or(spellings[key], key)
 		if old, ok := before[target]; ok {
 			if lost := v.takeType(old.typedValue); lost != "" {
-				warn("%s stays a string, although it overrides a value of type %s", v.key, lost)
+				warn(msgStaysString, v.key, lost)
 			}
+			m.warnReplacedArray(old, v, warn)
 			v.order, changed = old.order, append(changed, target)
 			delete(replacedBy, target)
 		} else if rival, advice := findRival(key); rival != "" {
 			warn("%s does not override %s, so both stay; %s", v.key, before[rival].key, advice)
+		} else if other := findSection(key); other != "" {
+			warn("the sections of %s and %s differ only in case, so both stay; spell them alike if they are one", v.key, before[other].key)
 		}
 		m.values[target] = v
 	}
@@ -141,7 +150,9 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	lost := map[string][]string{} // by the key that replaces them
 	for _, key := range slices.Compact(changed) {
 		old := before[key]
-		if !allows(key) && !(old.isField && allows(old.key)) {
+		override := over[key].key // -allow has accepted it, and with __ it has another variable name
+		isNamed := hasDotnetLevels(override) && m.nestedID(override) == m.nestedID(key)
+		if !allows(key) && !(old.isField && allows(old.key)) && !isNamed {
 			return fmt.Errorf("%s would replace %s, which -allow does not list; delete the key that overrides it", ns, old.key)
 		}
 		if by := replacedBy[key]; by != "" && !old.isNull() && !old.isEmptyObject() {
@@ -154,12 +165,15 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	return nil
 }
 
+const msgStaysString = "%s stays a string, although it overrides a value of type %s"
+
 // rivalFinder returns a function that finds the current key which a new one seems meant to
 // override, or "". Among variables, such a key may be overridden, so "confman get" hides it.
 func (m *merger) rivalFinder() func(key string) (rival, advice string) {
 	byID, similar, byVariable := groupKeys(m.values, m.id), groupKeys(m.values, looseID), groupKeys(m.values, envName)
+	byDotnetID := groupKeys(m.values, dotnetID)
 	return func(key string) (string, string) {
-		for _, other := range slices.Concat(similar[looseID(key)], byVariable[envName(key)]) {
+		for _, other := range slices.Concat(similar[looseID(key)], byVariable[envName(key)], byDotnetID[dotnetID(key)]) {
 			if m.id(other) != m.id(key) {
 				return other, "spell them alike if they are one setting"
 			}
@@ -170,6 +184,31 @@ func (m *merger) rivalFinder() func(key string) (rival, advice string) {
 			}
 		}
 		return "", ""
+	}
+}
+
+// sectionFinder returns a function that finds a current key whose section differs only in case from
+// one of a new key, or "". Viper reads only one of two such sections. It finds each section once.
+func (m *merger) sectionFinder() func(key string) string {
+	levels := func(key string) []string { return append(slices.Collect(keyAncestors(m.id(key))), m.id(key)) }
+	known, byLowercase := map[string]bool{}, map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(m.values)) {
+		for _, id := range levels(key) {
+			known[id], byLowercase[strings.ToLower(id)] = true, cmp.Or(byLowercase[strings.ToLower(id)], key)
+		}
+	}
+	reported := map[string]bool{}
+	return func(key string) string {
+		for _, id := range levels(key) {
+			if other := byLowercase[strings.ToLower(id)]; other != "" && !known[id] {
+				if reported[id] {
+					return ""
+				}
+				reported[id] = true
+				return other
+			}
+		}
+		return ""
 	}
 }
 

@@ -33,6 +33,7 @@ func clientWithFiles(paths ...string) *apiClient {
 func TestMergeLayers(t *testing.T) {
 	t.Parallel()
 	const labels = `labels json {"team":"a","example.org/a":"x","in":{"p":1,"q":2}}`
+	const sinks = `L/S json [{"Name":"f","Path":"d"},{"N":1}]`
 	for _, tc := range []struct {
 		layers string // separated by |, with the keys of each as for typedValues, separated by ;
 		want   string
@@ -53,7 +54,38 @@ func TestMergeLayers(t *testing.T) {
 		{layers: "a/b = 1 | a.b = 2; a:b = 3", phrase: "a.b and a:b both refer to the key a/b"},
 		{layers: "l/org.h = 1; m/org.h.SQL = 2 | l/org.h.SQL = 3; m.org.h = 4", want: "l/org.h = 1; m/org.h.SQL = 2; l/org.h.SQL = 3; m.org.h = 4"},
 		{layers: "Db/Host = 1; db/host = 2", phrase: ".NET rejects", file: "appsettings.json"},
-		{layers: "Hosts json [1] | Hosts:0 = 2", phrase: ".NET rejects", file: "appsettings.json"},
+		{layers: "Hosts json [1]; Hosts:0 = 2", phrase: ".NET rejects", file: "appsettings.json"},
+		{layers: "server/port = 1; server/tls = 2 | Server/host = h; Server/a/b = 3", want: "server/port = 1; server/tls = 2; Server/host = h; Server/a/b = 3",
+			phrase: "sections of Server/a/b and server/port differ only in case"},
+		{layers: "a/tls/on = 1 | a.TLS.ca = 2; a/x = 3", want: "a/tls/on = 1; a.TLS.ca = 2; a/x = 3", phrase: "differ only in case"},
+		{layers: "server/port = 1 | Server/host = h", want: "server/port = 1; Server/host = h", file: "appsettings.json"},
+
+		// __ between levels.
+		{layers: "a/b/c number 1 | a__b.c = 2 | a__b__c = 3", want: "a/b/c number 3"},
+		{layers: "a/b__c = 1; l/x.y = 1 | a__b__c = 2; l__x.y = 2", want: "a/b__c = 2; l/x.y = 2"},
+		{layers: "Db/Host = dev | DB__HOST = prod", want: "Db/Host = prod", file: "appsettings.json"},
+		{layers: "Db/Host = dev | DB__HOST = prod", want: "Db/Host = dev; DB__HOST = prod", phrase: "DB__HOST does not override Db/Host"},
+		{layers: "a/b = 1; c = 2 | a__x = 3; c__d = 4; __ = 5; a__ = 6", want: "a/b = 1; c = 2; a__x = 3; c__d = 4; __ = 5; a__ = 6"},
+		{layers: "a/b/c = 1 | a__b = 2", want: "a/b/c = 1; a__b = 2"},
+		{layers: "a__b = 1 | a__b = 2", want: "a__b = 2"},
+		{layers: "a__b = 1 | a/b = 2", want: "a__b = 1; a/b = 2", phrase: "a/b does not override a__b"},
+		{layers: "a/b = 1; a__b = 2", want: "a/b = 1; a__b = 2", phrase: "a/b and a__b name the same setting"},
+		{layers: "a.b = 1; a/b = 2 | a__b = 3", phrase: "a__b could mean a.b or a/b"},
+		{layers: labels + " | labels__in__p = 3; labels__new = 4", want: `labels json {"team":"a","example.org/a":"x","in":{"p":3,"q":2}}; labels__new = 4`},
+		{layers: "a/b = 1 | a__b = 2", allow: "A__B", want: "a/b = 2"},
+		{layers: "a/b = 1 | a__b = 2", allow: "A_B", want: "a/b = 1"},
+
+		// Items of an array.
+		{layers: sinks + " | L:S:0:Path = p | l__s__1__n = 3", want: `L/S json [{"Name":"f","Path":"p"},{"N":3}]`, file: "appsettings.json"},
+		{layers: sinks + " | L/S/1/Args/a.b = p; L__S__1__Args__c = q", want: `L/S json [{"Name":"f","Path":"d"},{"N":1,"Args":{"a.b":"p","c":"q"}}]`, file: "appsettings.json"},
+		{layers: sinks + " | L__S__2__N = 3; L__S__01__N = 4", want: sinks + "; L__S__2__N = 3; L__S__01__N = 4", file: "appsettings.json"},
+		{layers: sinks + " | L__S__0__Path = p; L:S:1:N = 2", want: sinks + "; L__S__0__Path = p; L:S:1:N = 2"},
+		{layers: "H json [1,2] | H:0 = x", want: `H json ["x",2]`, phrase: "H:0 stays a string", file: "appsettings.json"},
+		{layers: "H json [1] | H json [2]; H:0 = 3", phrase: ".NET rejects", file: "appsettings.json"},
+		{layers: sinks + ` | L/S json [{"path":"p"}]`, want: `L/S json [{"path":"p"}]`, phrase: "drops L:S:0:Name;", file: "appsettings.json"},
+		{layers: sinks + ` | L__S__0 = {"Path":"p"}`, want: `L/S json [{"Path":"p"},{"N":1}]`, phrase: "drops L:S:0:Name;", file: "appsettings.json"},
+		{layers: sinks + ` | L/S json [{"Name":"c","Path":"p"}]`, want: `L/S json [{"Name":"c","Path":"p"}]`, file: "appsettings.json"},
+		{layers: sinks + ` | L/S json [{"Path":"p"}]`, want: `L/S json [{"Path":"p"}]`},
 
 		// Types.
 		{layers: "a bool true; b number 1; c json [1] | a = false; b = 2.5; c = [2]", want: "a bool false; b number 2.5; c json [2]"},
@@ -139,6 +171,7 @@ func TestLayersAgree(t *testing.T) {
 	pick := func(choices ...string) string { return choices[r.IntN(len(choices))] }
 	for range rounds(200, 20_000) {
 		var all []map[string]typedValue
+		hasLevels := false              // some key has __, which plain variables and .env files pass on as it is
 		want := map[string]typedValue{} // by variable name
 		for range 2 + r.IntN(3) {
 			values, used := map[string]typedValue{}, map[string]bool{}
@@ -153,6 +186,9 @@ func TestLayersAgree(t *testing.T) {
 					continue
 				}
 				v := []typedValue{{fmt.Sprint(r.IntN(100)), "number"}, {pick("true", "false"), "bool"}, {pick("a", "1.20", "no"), "string"}}[r.IntN(3)]
+				if _, overrides := want[name]; overrides && r.IntN(3) == 0 {
+					key, hasLevels = strings.ReplaceAll(settingID(key), "/", "__"), true
+				}
 				values[key], used[name] = v, true
 				if r.IntN(2) == 0 { // as "confman set" stores it
 					values[key] = typedValue{v.Value, "string"}
@@ -188,7 +224,9 @@ func TestLayersAgree(t *testing.T) {
 			check(what, values, false)
 		}
 		plain := layersFrom(new(apiClient), all...)
-		checkVariables("variables", plain.commandEnv())
+		if !hasLevels {
+			checkVariables("variables", plain.commandEnv())
+		}
 		dotnet := new(apiClient)
 		dotnet.delivery.dotnet = true
 		checkVariables("-env dotnet", layersFrom(dotnet, all...).commandEnv())
@@ -196,6 +234,9 @@ func TestLayersAgree(t *testing.T) {
 		check("diff", compared, true)
 
 		files := []string{"a.env", "a.json", "appsettings.json", "a.yaml", "a.toml", "a.properties"}
+		if hasLevels {
+			files = files[1:]
+		}
 		contents, err := layersFrom(clientWithFiles(files...), all...).render()
 		if err != nil {
 			t.Fatalf("%v: %v", all, err)
@@ -207,6 +248,53 @@ func TestLayersAgree(t *testing.T) {
 				t.Fatalf("%s: %v", path, err)
 			}
 			check(path, f.values, !slices.Contains([]fileFormat{formatEnv, formatProperties}, format))
+		}
+	}
+}
+
+// TestItemOverrides changes random leaves of random nested arrays in .NET's spellings. Like .NET, the
+// result must differ from the first layer in exactly those settings.
+func TestItemOverrides(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	var generate func(depth int) docNode
+	generate = func(depth int) docNode {
+		if depth == 0 || depth < 3 && r.IntN(3) == 0 {
+			return docNode{kind: kindString, text: "old"}
+		}
+		n := docNode{kind: []nodeKind{kindArray, kindObject}[r.IntN(2)]}
+		for _, name := range []string{"Name", "a.b", "0"}[:1+r.IntN(3)] {
+			child := generate(depth - 1)
+			child.name = name
+			n.children = append(n.children, child)
+		}
+		return n
+	}
+	c := new(apiClient)
+	c.delivery.dotnet = true
+	for range rounds(300, 30_000) {
+		all := []map[string]typedValue{{}}
+		if err := generate(3).flatten("Root", all[0]); err != nil {
+			t.Fatal(err)
+		}
+		want := layersFrom(c, all...).commandEnv()
+		for range 1 + r.IntN(3) {
+			values := map[string]typedValue{}
+			for _, name := range slices.Sorted(maps.Keys(want)) {
+				if r.IntN(3) > 0 {
+					continue
+				}
+				key := strings.ReplaceAll(name, "__", []string{"__", ":", "/"}[r.IntN(3)])
+				if r.IntN(2) == 0 {
+					key = strings.ToUpper(key)
+				}
+				want[name] = fmt.Sprint("new", r.Int())
+				values[key] = typedValue{want[name], "string"}
+			}
+			all = append(all, values)
+		}
+		if o := layersFrom(c, all...).output(); !maps.Equal(o.env, want) || o.notes != nil || o.err != nil {
+			t.Fatalf("%v:\ngot  %v, %q, %v\nwant %v", all, o.env, o.notes, o.err, want)
 		}
 	}
 }

@@ -598,8 +598,7 @@ func (s *search) matches(text, prefix, key string) bool {
 		if strings.Contains(text, word) {
 			continue
 		}
-		id := settingID(strings.ReplaceAll(word, "__", "/")) // as with -env dotnet
-		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), id) &&
+		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), dotnetID(word)) &&
 			!strings.Contains(prefix+strings.ToLower(envName(key)), word) {
 			return false
 		}

@@ -115,8 +115,8 @@ func (ls layers) output() output {
 			"and -env need; start once while the server is reachable")
 		return o
 	}
-	merge := func(ignoreCase bool, includes func(key string) bool) (values map[string]typedValue) {
-		m, err := ls.merge(ignoreCase, includes)
+	merge := func(isDotnet bool, includes func(key string) bool) (values map[string]typedValue) {
+		m, err := ls.merge(isDotnet, includes)
 		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil {
 			values, o.err = m.typedValues()
 		}
@@ -170,8 +170,8 @@ func (ls layers) commandEnv() map[string]string {
 func everyKey(string) bool { return true }
 
 // merge merges the keys of the layers that includes accepts.
-func (ls layers) merge(ignoreCase bool, includes func(key string) bool) (*merger, error) {
-	m := &merger{ignoreCase: ignoreCase}
+func (ls layers) merge(isDotnet bool, includes func(key string) bool) (*merger, error) {
+	m := &merger{isDotnet: isDotnet}
 	for i, l := range ls {
 		values := map[string]layerValue{}
 		for key, v := range l.keys {
@@ -353,8 +353,8 @@ func (ls layers) invalidReason(index int) string {
 	own.decrypted, own.keys = ls[index:index+1].env(), maps.Clone(own.keys)
 	maps.DeleteFunc(own.decrypted, func(name, _ string) bool { return ls.last(name) != index })
 	for _, later := range ls[index+1:] {
-		overrides := groupKeys(later.keys, settingID)
-		maps.DeleteFunc(own.keys, func(key string, _ typedValue) bool { return overrides[settingID(key)] != nil })
+		overrides := groupKeys(later.keys, dotnetID)
+		maps.DeleteFunc(own.keys, func(key string, _ typedValue) bool { return overrides[dotnetID(key)] != nil })
 	}
 	err := layers{own}.validate()
 	if _, isMissing := errors.AsType[missingError](err); err == nil || isMissing {

@@ -177,6 +177,9 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 				if names = append(names, envName(ch.Key)); !exists {
 					added = append(added, ch.Key)
 				}
+				if hasDotnetLevels(ch.Key) { // see plaintextSpellings
+					names = append(names, envName(nestedKey(ch.Key)))
+				}
 			}
 		}
 		if names == nil {
@@ -226,7 +229,11 @@ func (v *view) plaintextSpellings(cmd *command, existing map[string]bool) (keys,
 	}
 	for _, ch := range cmd.Changes {
 		isPlaintext := ch.Value != nil && *ch.Value != "" && !ch.isSecret()
-		if secret, ok := secrets[envName(ch.Key)]; ok && isPlaintext && !existing[ch.Key] {
+		secret := secrets[envName(ch.Key)]
+		if nested := secrets[envName(nestedKey(ch.Key))]; secret == "" && dotnetID(nested) == dotnetID(ch.Key) {
+			secret = nested
+		}
+		if secret != "" && isPlaintext && !existing[ch.Key] {
 			keys, pairs = append(keys, ch.Key, secret), append(pairs, fmt.Sprintf("%s (the secret %s)", ch.Key, secret))
 		}
 	}

@@ -1,0 +1,242 @@
+// This file holds the ways in which .NET spells an override: __ between levels, as in Db__Host, and
+// a number for an item of an array, as in Sinks:0:Path. The merge itself is in merge.go.
+
+package main
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// nestedKey returns the key that .NET reads a variable's name as.
+func nestedKey(key string) string { return strings.ReplaceAll(key, "__", "/") }
+
+func hasDotnetLevels(key string) bool { return strings.Contains(key, "__") }
+
+// dotnetID is settingID for a key that may be spelled like a variable of .NET, in any letter case.
+func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
+
+// secretSpellings returns, for each new key with __ that names a stored secret, the key of that
+// secret. A second key would hold the same credential, probably in plaintext.
+func secretSpellings[V any](stored map[string]typedValue, keys map[string]V) (map[string]string, error) {
+	secrets := maps.Clone(stored)
+	maps.DeleteFunc(secrets, func(_ string, v typedValue) bool { return !isEncrypted(v.Value) })
+	spellings, candidates := map[string]string{}, groupKeys(secrets, dotnetID)
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if _, exists := stored[key]; exists || !hasDotnetLevels(key) {
+			continue
+		}
+		switch found := candidates[dotnetID(key)]; {
+		case len(found) > 1:
+			return nil, ambiguousKeyError(key, found)
+		case len(found) == 1:
+			spellings[key] = found[0]
+		}
+	}
+	return spellings, nil
+}
+
+// nestedID is id for a key that may have __ between levels.
+func (m *merger) nestedID(key string) string { return m.id(nestedKey(key)) }
+
+// applyDotnetKeys handles the keys of over that name an existing setting in .NET's spelling. It
+// respells a key with __. For .NET, it also applies a key that leads into an item of an array, and
+// removes it from over.
+func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format string, args ...any)) error {
+	byID, byNestedID, own := groupKeys(m.values, m.id), groupKeys(m.values, m.nestedID), groupKeys(over, m.nestedID)
+	parsed, edited := map[string]*docNode{}, map[string]bool{} // by earlier key
+	for _, key := range slices.Sorted(maps.Keys(over)) {
+		v, id := over[key], m.nestedID(key)
+		if !hasDotnetLevels(key) && !m.isDotnet || byID[m.id(key)] != nil || len(own[id]) > 1 {
+			continue
+		}
+		if found := byNestedID[id]; found != nil {
+			switch {
+			case !hasDotnetLevels(key):
+			case len(found) > 1:
+				return ambiguousKeyError(key, found)
+			default:
+				delete(over, key)
+				over[found[0]] = v
+			}
+			continue
+		}
+
+		// The setting may be inside a value, unless this layer replaces that value too.
+		for outer, path := range splitLevels(nestedKey(key)) {
+			found := byNestedID[m.id(outer)]
+			if own[m.id(outer)] != nil {
+				break
+			}
+			if len(found) != 1 || m.values[found[0]].Type != "json" {
+				continue
+			}
+			holder := found[0]
+			if parsed[holder] == nil {
+				reader := jsonReader{stored: true, room: maxDocumentNodes}
+				n, _ := reader.valueNode(m.values[holder].typedValue, 1) // rendering reports an error
+				parsed[holder] = &n
+			}
+			at := m.locate(parsed[holder], path)
+			switch {
+			case at.inArray && m.isDotnet && (at.rest == "" || at.node.kind == kindObject):
+				if err := m.setInItem(holder, at, v, warn); err != nil {
+					return err
+				}
+				delete(over, key)
+				edited[holder] = true
+			case !at.inArray && at.rest == "" && hasDotnetLevels(key):
+				delete(over, key)
+				over[holder+at.fields] = v // openObjects merges it
+			default:
+				continue
+			}
+			break
+		}
+	}
+	for holder := range edited {
+		if v := m.values[holder]; !isEncrypted(v.Value) {
+			v.typedValue = parsed[holder].value()
+			m.values[holder] = v
+		}
+	}
+	return nil
+}
+
+// splitLevels yields what comes before and after each separator of a path, from left to right.
+func splitLevels(path string) iter.Seq2[string, string] {
+	return func(yield func(before, after string) bool) {
+		for i := range len(path) - 1 {
+			if strings.IndexByte("/.:", path[i]) >= 0 && !yield(path[:i], path[i+1:]) {
+				return
+			}
+		}
+	}
+}
+
+// A place is how far a path leads into a value.
+type place struct {
+	node    *docNode
+	rest    string // the part of the path that does not exist
+	fields  string // the part that does, as openObjects spells it
+	inArray bool   // node is an item of an array, or inside one
+}
+
+// locate follows a path from n as far as it exists.
+func (m *merger) locate(n *docNode, path string) place {
+	at := place{node: n, rest: path}
+	enter := func(name, rest string) bool {
+		i, err := strconv.Atoi(name)
+		if at.node.kind != kindArray {
+			i = slices.IndexFunc(at.node.children, func(child docNode) bool { return m.id(child.name) == m.id(name) })
+		} else if err != nil || strconv.Itoa(i) != name {
+			return false
+		}
+		if i < 0 || i >= len(at.node.children) {
+			return false
+		}
+		child := &at.node.children[i]
+		at = place{child, rest, at.fields + "/" + escapeField.Replace(child.name), at.inArray || at.node.kind == kindArray}
+		return true
+	}
+descend:
+	for at.rest != "" && !enter(at.rest, "") {
+		for name, rest := range splitLevels(at.rest) {
+			if enter(name, rest) {
+				continue descend
+			}
+		}
+		break
+	}
+	return at
+}
+
+// setInItem stores v at a place in the parsed value of holder, and adds the fields that are missing.
+// With a secret in it, the whole value counts as one.
+func (m *merger) setInItem(holder string, at place, v layerValue, warn func(format string, args ...any)) error {
+	whole, n := m.values[holder], at.node
+	if isEncrypted(whole.Value) { // an earlier key of this layer has made it so
+		return nil
+	}
+	if at.rest == "" {
+		if lost := v.takeType(n.value()); lost != "" {
+			warn(msgStaysString, v.key, lost)
+		}
+	}
+	reader := jsonReader{stored: true, room: maxDocumentNodes}
+	leaf, err := reader.valueNode(v.typedValue, 1)
+	if err != nil {
+		return errConflict.quotef("%s: %s", v.key, asProblem(err).detail)
+	}
+	if at.rest == "" {
+		m.warnDroppedFields(v.key, whole, *n, leaf, warn)
+	}
+	for name := range strings.FieldsFuncSeq(at.rest, func(r rune) bool { return r == '/' || r == ':' }) {
+		n.children = append(n.children, docNode{name: name, kind: kindObject})
+		n = &n.children[len(n.children)-1]
+	}
+	leaf.name = n.name
+	*n = leaf
+
+	if whole.layer = v.layer; v.isSecret || isEncrypted(v.Value) {
+		whole.key, whole.isSecret, whole.isField = v.key, true, false
+	}
+	if isEncrypted(v.Value) { // whoever needs the plaintext must see that it is missing
+		whole.typedValue = v.typedValue
+	}
+	m.values[holder] = whole
+	return nil
+}
+
+// warnReplacedArray warns if v replaces an array, and its items lack fields that .NET would keep.
+func (m *merger) warnReplacedArray(old, v layerValue, warn func(format string, args ...any)) {
+	if !m.isDotnet || old.jsonKind() != '[' || v.jsonKind() != '[' {
+		return
+	}
+	reader := jsonReader{stored: true, room: 2 * maxDocumentNodes}
+	before, _ := reader.valueNode(old.typedValue, 1) // rendering reports an error
+	after, _ := reader.valueNode(v.typedValue, 1)
+	m.warnDroppedFields(v.key, old, before, after, warn)
+}
+
+// warnDroppedFields warns about the fields of before, which is part of old, that after lacks.
+func (m *merger) warnDroppedFields(key string, old layerValue, before, after docNode, warn func(format string, args ...any)) {
+	dropped := m.droppedFields(strings.NewReplacer("__", ":", "/", ":").Replace(key), before, after)
+	if dropped == nil {
+		return
+	}
+	names := truncate(joinFirst(dropped, 10), 1000)
+	example := strings.ReplaceAll(truncate(dropped[0], 200), ":", "__")
+	if old.isSecret { // the name of a field may be part of the secret
+		names, example = "some fields", "NAME__0__FIELD"
+	}
+	warn("%s replaces the earlier value whole, and drops %s; to change one field of an item, set a key such as %s", key, names, example)
+}
+
+// droppedFields returns the paths of the fields that after lacks, in the items that both have.
+func (m *merger) droppedFields(path string, before, after docNode) (dropped []string) {
+	if before.kind == kindArray {
+		for i := range min(len(before.children), len(after.children)) {
+			if before.children[i].isContainer() {
+				dropped = append(dropped, m.droppedFields(fmt.Sprint(path, ":", i), before.children[i], after.children[i])...)
+			}
+		}
+		return dropped
+	}
+	kept := map[string]*docNode{}
+	for i, child := range after.children {
+		kept[m.id(child.name)] = &after.children[i]
+	}
+	for _, child := range before.children {
+		if other := kept[m.id(child.name)]; other == nil {
+			dropped = append(dropped, path+":"+child.name)
+		} else {
+			dropped = append(dropped, m.droppedFields(path+":"+child.name, child, *other)...)
+		}
+	}
+	return dropped
+}
