@@ -1,7 +1,11 @@
 // "confman sync" keeps Kubernetes Secrets and ConfigMaps equal to the settings of some namespaces.
 // It reads, renders, watches and reports as "confman run" does, but never uses the disk cache,
-// which could be older than the object. cli_sync_rollout.go writes the objects and restarts their
-// workloads.
+// which could be older than the object. This file holds the command and its loop. Three rules make
+// up the rest:
+//
+//   - An object is running only if every container that uses it has its data (cli_sync_pods.go).
+//   - Earlier data is restored only on lasting evidence against a change (cli_sync_rollout.go).
+//   - A change is checked before it is written, and no workload blocks it (cli_sync_object.go).
 
 package main
 
@@ -9,8 +13,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"flag"
 	"fmt"
@@ -27,9 +29,10 @@ import (
 )
 
 const (
-	syncQuietPeriod = time.Second      // how long the settings must stay the same before sync acts
-	syncRolloutPoll = time.Second      // between passes during a rollout
-	syncIdlePoll    = 10 * time.Second // between other passes, and the longest backoff
+	syncQuietPeriod = time.Second            // how long the settings must stay the same before sync acts
+	syncGatherDelay = 100 * time.Millisecond // lets one change reach all objects, so that it costs one restart
+	syncRolloutPoll = time.Second            // between passes at the start of a rollout
+	syncIdlePoll    = 10 * time.Second       // between other passes, and the longest backoff
 )
 
 // syncCmd is "confman sync".
@@ -134,7 +137,7 @@ func parseSyncSpec(arg string, healthy time.Duration) (spec syncSpec, err error)
 	return spec, spec.limits.check(spec.refs)
 }
 
-// run maintains each object independently, until a signal asks it to exit.
+// run maintains the objects, until a signal asks it to exit.
 func (c *syncCmd) run(ctx context.Context, _ []string) error {
 	kube, err := newKubeClient(cmp.Or(c.accountDir, serviceAccountDir))
 	if err != nil {
@@ -142,244 +145,246 @@ func (c *syncCmd) run(ctx context.Context, _ []string) error {
 	}
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	var objects sync.WaitGroup
+	s := newSyncer(kube, warnf)
+	var feeds sync.WaitGroup
 	for _, spec := range c.specs {
 		client := c.apiClient
 		client.delivery, client.limits = spec.delivery, spec.limits
-		objects.Go(func() { newSyncer(spec, kube).run(ctx, &client) })
+		feeds.Go(func() { s.feed(ctx, newSyncedObject(spec), &client) })
 	}
-	objects.Wait()
+	s.follow(ctx)
+	feeds.Wait()
 	return nil
 }
 
-// A syncer maintains one object. Only its own goroutine uses it.
+// A syncer maintains all objects, because they share workloads. Only the goroutine of follow uses
+// it, except for log and the channels.
 type syncer struct {
-	syncSpec
-	settingsState // failures are only for invalid settings, and fallbacks only for reports
-	kube          *kubeClient
-	warn          func(format string, args ...any)
+	kube    *kubeClient
+	log     *syncLog
+	joins   chan *syncedObject
+	changes chan objectChange
 
-	pending  bool     // the latest settings have not been considered yet
-	wanted   kubeData // the data of the newest valid settings
-	data     kubeData // what the object should hold: wanted, unless that was rejected
-	rejected string   // why wanted was replaced by earlier data
+	objects   []*syncedObject   // those whose settings have been read
+	workloads []*syncedWorkload // those that use any of them
+	pods      []*syncedPod      // likewise
+	listed    time.Time         // when pods was read, on the API server's clock
 
-	rollouts map[string]*workloadRollout // by the workload's UID; each has the data that it may restore
-	status   syncStatus                  // the result of the last pass
-	backoff  time.Duration               // the pause after the last pass, if that hit a transient error
-	logged   string                      // the last problem in the log, while it lasts
+	acted   time.Time     // when sync started, or last wrote an object or restarted a workload
+	backoff time.Duration // the pause after the last pass, if that hit a transient error
 }
 
-// A syncStatus is the state of a workload or object, as in a programReport.
-type syncStatus struct{ state, reason string }
+type objectChange struct {
+	object *syncedObject
+	layerChange
+}
 
-func newSyncer(spec syncSpec, kube *kubeClient) *syncer {
+func newSyncer(kube *kubeClient, printf func(format string, args ...any)) *syncer {
 	return &syncer{
-		syncSpec: spec,
-		// No revision has passed yet, which reports show as 0.
-		settingsState: settingsState{current: make(layers, len(spec.refs))},
-		kube:          kube,
-		warn:          func(format string, args ...any) { warnf("%s: %s", spec.object, fmt.Sprintf(format, args...)) },
-		pending:       true,
-		rollouts:      map[string]*workloadRollout{},
+		kube:    kube,
+		log:     &syncLog{printf: printf, seen: map[string]time.Time{}},
+		joins:   make(chan *syncedObject),
+		changes: make(chan objectChange),
+		acted:   time.Now(),
 	}
 }
 
-// run reads the settings, and maintains the object until ctx ends.
-func (s *syncer) run(ctx context.Context, client *apiClient) {
+// feed reads the settings of an object, and passes it and their changes to follow until ctx ends.
+func (s *syncer) feed(ctx context.Context, o *syncedObject, client *apiClient) {
+	warn := func(format string, args ...any) { s.log.problem("%s: %s", o.object, fmt.Sprintf(format, args...)) }
 	connect := retryPolicy{
 		retryable:  func(error) bool { return ctx.Err() == nil },
 		pause:      time.Second,
 		maxPause:   syncIdlePoll,
-		warn:       func(err error) { s.warn("%v; leaving the object as it is, and retrying", err) },
+		warn:       func(err error) { warn("%v; leaving the object as it is, and retrying", err) },
 		warnOnEach: true,
 	}
 	err := connect.do(ctx, func() (err error) {
-		s.latest, err = client.layersOf(ctx, s.refs, linearizable)
+		o.latest, err = client.layersOf(ctx, o.refs, linearizable)
 		return err
 	})
 	if err != nil {
 		return
 	}
-	s.latest.decrypt()
+	o.latest.decrypt()
 
-	watcher := newLayerWatcher(client, s.refs, s.object.String(), s.kube.namespace, s.warn)
+	// The watcher names the layer, which many objects may share.
+	o.watcher = newLayerWatcher(client, o.refs, o.object.String(), s.kube.namespace, s.log.problem)
 	// With the same ID, a new process replaces the reports of the old one, which -wait would
 	// otherwise wait for and then count as gone.
-	watcher.id = fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%s %s", s.kube.identity, s.object)))
-	watcher.start(ctx, s.latest, s.statusReports())
-	s.follow(ctx, watcher)
+	o.watcher.id = fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%s %s", s.kube.identity, o.object)))
+	o.watcher.start(ctx, o.latest, o.statusReports())
+	s.forward(ctx, o)
 }
 
-// follow is the event loop. It returns when ctx ends.
-func (s *syncer) follow(ctx context.Context, watcher *layerWatcher) {
-	for next := time.NewTimer(0); ; {
+// forward hands an object over to follow, and then its changes.
+func (s *syncer) forward(ctx context.Context, o *syncedObject) {
+	select {
+	case s.joins <- o:
+	case <-ctx.Done():
+		return
+	}
+	for {
 		select {
-		case change := <-watcher.changes:
-			if s.receive(change.index, change.layer) {
-				next.Reset(syncQuietPeriod)
+		case change := <-o.watcher.changes:
+			select {
+			case s.changes <- objectChange{o, change}:
+			case <-ctx.Done():
 			}
-			watcher.publish(s.statusReports())
-			close(change.done)
-		case <-next.C:
-			next.Reset(s.step(ctx))
-			watcher.publish(s.statusReports())
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// receive takes in the new settings of a layer, and reports whether they need a pass.
-func (s *syncer) receive(index int, l layer) bool {
-	s.latest[index] = l
-	data, err := s.render(s.latest)
-	s.pending = s.pending || s.failures != nil || err != nil || !maps.Equal(data, s.wanted)
-	if !s.pending && s.rejected == "" {
-		s.markCurrent()
-	}
-	return s.pending
-}
-
-// accept makes the latest settings the object's, if they are valid.
-func (s *syncer) accept() {
-	data, err := s.render(s.latest)
-	s.pending, s.failures = false, nil
-	switch {
-	case err != nil:
-		s.warn("%v; leaving the object as it is", err)
-		for i := range s.latest {
-			s.failures = append(s.failures, s.invalidReason(err, i))
-		}
-	case !maps.Equal(data, s.wanted):
-		for _, warning := range s.latest.warnings() {
-			s.warn("%s", warning)
-		}
-		s.advance()
-		s.wanted, s.data, s.rejected, s.status = data, data, "", syncStatus{state: stateStarting}
-	case s.rejected == "":
-		s.markCurrent()
-	}
-}
-
-// step makes one pass over the object and its workloads, and returns the time until the next.
-func (s *syncer) step(ctx context.Context) time.Duration {
-	if s.pending || s.failures != nil && s.retryDecryption() {
-		s.accept()
-	}
-	if s.data == nil {
-		return syncIdlePoll
-	}
-
-	status, rolling, err := s.reconcile(ctx)
-	refusal, isResponse := errors.AsType[*kubeError](err)
-	switch {
-	case ctx.Err() != nil:
-		return syncIdlePoll
-	case isResponse && refusal.isRefusal():
-		s.logOnce(err.Error())
-		s.status, s.backoff = syncStatus{stateFailed, refusal.summary() + "; see the log of confman sync"}, 0
-		return syncIdlePoll
-	case err != nil:
-		if !isResponse || !refusal.isConflict() { // controllers write to workloads all the time
-			s.logOnce(err.Error() + "; retrying")
-		}
-		s.backoff = min(max(2*s.backoff, time.Second), syncIdlePoll)
-		return s.backoff
-	}
-
-	s.logOnce(status.reason)
-	s.status, s.backoff = status, 0
-	if rolling {
-		return syncRolloutPoll
-	}
-	if status.state != stateFailed {
-		s.fallbacks = nil
-	}
-	return syncIdlePoll
-}
-
-// retryDecryption decrypts invalid settings again, because the kubelet updates a mounted private key
-// in place. It reports whether they have become valid.
-func (s *syncer) retryDecryption() bool {
-	s.latest.decrypt()
-	_, err := s.render(s.latest)
-	return err == nil
-}
-
-// logOnce logs a problem, unless it was also the last one. "" means that there is none.
-func (s *syncer) logOnce(problem string) {
-	if problem != "" && problem != s.logged {
-		s.warn("%s", problem)
-	}
-	s.logged = problem
-}
-
-// statusReports returns the object's status, one report per layer.
-func (s *syncer) statusReports() []programReport {
-	switch {
-	case s.pending:
-		return s.reports(programReport{State: stateStarting})
-	case s.failures != nil || s.rejected != "" || s.status.state == stateFailed:
-		return s.reports(programReport{State: stateFailed, Reason: cmp.Or(s.status.reason, s.rejected)})
-	}
-	return s.reports(programReport{State: s.status.state})
-}
-
-// A layerError is a fault in one layer that "confman run" would accept.
-type layerError struct {
-	index int
-	error
-}
-
-// render returns the data of the object for some settings, or why it must not be written.
-func (spec syncSpec) render(ls layers) (kubeData, error) {
-	files := spec.delivery.files
-	for i, l := range ls {
-		hasSecret := func(f managedFile) bool { return ls[i : i+1].hasSecretFor(f) }
-		switch {
-		case l.revision() == 0 && !spec.refs[i].isPast():
-			return nil, layerError{i, fmt.Errorf("the namespace %s has been deleted", spec.refs[i])}
-		case spec.object.kind == kubeConfigMap && (files == nil && hasSecret(managedFile{}) || slices.ContainsFunc(files, hasSecret)):
-			return nil, layerError{i, fmt.Errorf("%s has secrets, which a ConfigMap must not hold; use a Secret, or leave them out with -allow", spec.refs[i])}
-		}
-	}
-	contents, err := ls.render()
-	if err != nil {
-		return nil, err
-	}
-
-	data := kubeData{}
-	if files == nil {
-		data = ls.commandEnv()
-	}
-	for i, f := range files {
-		const suffix = "_BASE64"
-		if strings.HasSuffix(f.key, suffix) && !strings.HasSuffix(f.path, suffix) {
-			if contents[i], err = base64.StdEncoding.DecodeString(string(contents[i])); err != nil {
-				return nil, missingError{fmt.Errorf("-file needs %s in base64", f.key)}
+// follow is the event loop. It returns when ctx ends.
+func (s *syncer) follow(ctx context.Context) {
+	for poll := time.Now().Add(syncIdlePoll); ; {
+		next := poll
+		for _, o := range s.objects {
+			if due := o.due.Add(syncGatherDelay); o.isPending() && due.Before(next) {
+				next = due
 			}
 		}
-		data[f.path] = string(contents[i])
-	}
-	if data.isTLS() { // the API server would only warn
-		if _, err := tls.X509KeyPair([]byte(data["tls.crt"]), []byte(data["tls.key"])); err != nil {
-			return nil, missingError{errors.New("tls.crt and tls.key are not a certificate and its private key; set both in one change")}
+		select {
+		case o := <-s.joins:
+			o.due = time.Now()
+			s.objects = append(s.objects, o)
+		case change := <-s.changes:
+			o := change.object
+			o.receive(change.index, change.layer)
+			o.watcher.publish(o.statusReports())
+			close(change.done)
+		case <-time.After(time.Until(next)):
+			pause := s.pass(ctx)
+			poll = time.Now().Add(pause)
+			for _, o := range s.objects {
+				o.watcher.publish(o.statusReports())
+			}
+		case <-ctx.Done():
+			return
 		}
 	}
-	return data, nil
 }
 
-// invalidReason explains an error of render, without revealing anything about the layers other than
-// the one at index.
-func (s *syncer) invalidReason(err error, index int) string {
-	e, isLayerError := errors.AsType[layerError](err)
-	_, isMissing := errors.AsType[missingError](err)
-	switch {
-	case isLayerError && e.index != index:
-		return "another layer is invalid"
-	case isLayerError, isMissing:
-		return err.Error()
+// A syncStatus is the state of an object, as in a programReport.
+type syncStatus struct{ state, reason string }
+
+// worst returns the status that prevails when an object has both.
+func (a syncStatus) worst(b syncStatus) syncStatus {
+	order := []string{stateRunning, stateNextStart, stateStarting, stateFailed}
+	if slices.Index(order, b.state) > slices.Index(order, a.state) {
+		return b
 	}
-	return s.latest.invalidReason(index)
+	return a
+}
+
+// A syncPass is one round of reading the cluster, judging the pods, and writing.
+type syncPass struct {
+	*syncer
+	listErr error // why the workloads and pods are not up to date
+	retry   bool  // a request has hit a transient error
+}
+
+// pass moves every object and workload one step forward, and returns the time until the next pass.
+func (s *syncer) pass(ctx context.Context) time.Duration {
+	if s.objects == nil {
+		return syncIdlePoll
+	}
+	for _, o := range s.objects {
+		o.accept(s.log)
+	}
+
+	// The objects are read last, so that they show any edit that a listed container can have read.
+	p := &syncPass{syncer: s}
+	p.listErr = s.list(ctx)
+	var read []*syncedObject
+	for _, o := range s.objects {
+		if p.read(ctx, o) {
+			read = append(read, o)
+		}
+	}
+	workloads := s.workloads
+	if p.listErr != nil {
+		workloads = nil
+	} else {
+		s.observe(read)
+	}
+
+	for _, w := range workloads {
+		s.judge(w)
+	}
+	var synced []*syncedObject
+	for _, o := range read {
+		if p.write(ctx, o) {
+			synced = append(synced, o)
+		}
+	}
+	isRolling := false
+	for _, w := range workloads {
+		isRolling = p.advance(ctx, w, synced) || isRolling
+	}
+	for _, o := range synced {
+		o.status = o.status.worst(s.statusOfOtherPods(o))
+		o.conclude()
+	}
+	for _, o := range s.objects {
+		if o.status.state == stateFailed {
+			s.log.problem("%s: %s", o.object, o.status.reason)
+		}
+	}
+
+	pause := syncIdlePoll
+	if isRolling { // the longer a rollout takes, the less a second matters
+		pause = min(max(time.Since(s.acted)/30, syncRolloutPoll), pause)
+	}
+	if !p.retry {
+		s.backoff = 0
+		return pause
+	}
+	s.backoff = min(max(2*s.backoff, time.Second), syncIdlePoll)
+	return min(s.backoff, pause)
+}
+
+// statusAfter logs the error of a request, and returns the status of an object that depends on it.
+// After a transient error, that is unchanged.
+func (p *syncPass) statusAfter(ctx context.Context, err error, unchanged syncStatus) syncStatus {
+	response, isResponse := errors.AsType[*kubeError](err)
+	switch {
+	case ctx.Err() != nil:
+	case isResponse && response.isRefusal():
+		p.log.problem("%v", err)
+		return syncStatus{stateFailed, response.summary() + "; see the log of confman sync"}
+	case isResponse && response.isConflict(): // controllers write to workloads all the time
+		p.retry = true
+	default:
+		p.log.problem("%v; retrying", err)
+		p.retry = true
+	}
+	return unchanged
+}
+
+// A syncLog is the log of sync. It is safe for concurrent use.
+type syncLog struct {
+	printf func(format string, args ...any) // for events
+
+	mu   sync.Mutex           // protects seen
+	seen map[string]time.Time // when each recent problem last occurred
+}
+
+// localPort matches the part of a network error that differs for each connection.
+var localPort = regexp.MustCompile(`:\d+->`)
+
+// problem logs a message once for as long as it keeps recurring, even if others come in between.
+func (l *syncLog) problem(format string, args ...any) {
+	const memory = 5 * time.Minute
+	message := fmt.Sprintf(format, args...)
+	key := localPort.ReplaceAllString(message, "")
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.seen, func(_ string, last time.Time) bool { return time.Since(last) > memory })
+	if l.seen[key].IsZero() {
+		l.printf("%s", message)
+	}
+	l.seen[key] = time.Now()
 }

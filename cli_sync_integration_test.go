@@ -24,6 +24,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -92,18 +93,12 @@ type kubeScene struct {
 	pod    *shell     // what sync runs in
 	sync   *service
 
-	mu     sync.Mutex
-	starts []containerStart
-}
-
-// A containerStart is one start of a pod's container.
-type containerStart struct {
-	pod, uid string
-	env      kubeData
+	mu         sync.Mutex                // protects containers
+	containers map[string]*fakeContainer // by the UID of the pod
 }
 
 func (k *kubeCluster) newScene(t *testing.T, n *node) *kubeScene {
-	s := &kubeScene{shell: newShell(t, adminKey, n), t: t, ns: "t" + strings.ToLower(rand.Text()[:8]), node: n, api: k.admin}
+	s := &kubeScene{shell: newShell(t, adminKey, n), t: t, ns: "t" + strings.ToLower(rand.Text()[:8]), node: n, api: k.admin, containers: map[string]*fakeContainer{}}
 	s.api.namespace = s.ns
 	s.send("POST", "/api/v1/namespaces", "metadata: {name: %s}", s.ns)
 	t.Cleanup(func() { s.api.do(context.Background(), "", "DELETE", "/api/v1/namespaces/"+s.ns, nil, &struct{}{}) })
@@ -124,7 +119,8 @@ func (k *kubeCluster) newScene(t *testing.T, n *node) *kubeScene {
 	s.pod.useKubernetes(strings.TrimPrefix(k.admin.url, "https://"), k.ca, s.ns, s.token())
 
 	var kubelet sync.WaitGroup
-	kubelet.Go(s.playKubelet)
+	client := s.api
+	kubelet.Go(func() { s.playKubelet(&client) })
 	t.Cleanup(kubelet.Wait)
 	return s
 }
@@ -148,7 +144,7 @@ func (s *kubeScene) send(method, path, format string, args ...any) (result kubeF
 	if kind, rest, _ := strings.Cut(path, "/"); kind != "" {
 		path = strings.TrimSuffix(s.api.collection(kind)+"/"+rest, "/")
 	}
-	if err := s.api.do(s.t.Context(), method+" "+path, method, path, body, &result); err != nil {
+	if _, err := s.api.do(s.t.Context(), method+" "+path, method, path, body, &result); err != nil {
 		s.t.Fatal(err)
 	}
 	return result
@@ -187,77 +183,71 @@ func (s *kubeScene) deploy(kind, spec string) {
 	s.waitState("secret/web", "running")
 }
 
-// playKubelet starts the containers of the namespace until the test ends. Each start reads the
-// pod's objects again. A container crashes if any value is "crash", and stays unready if any is
-// "hang". With "pull" its image is missing, and with "pending" its pod is never scheduled.
-//
-// It does not start a pod that was created for other data. A failed pod could otherwise recover with
-// the restored data, and replace an old one, before sync has reverted the template.
-func (s *kubeScene) playKubelet() {
-	ctx := s.t.Context()
-	settled, restarts := map[string]bool{}, map[string]int{}
-	for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
-		var pods struct {
-			Items []struct {
-				Metadata kubeMetadata `json:"metadata"`
-				Spec     struct {
-					Containers []struct {
-						EnvFrom []kubeSource `json:"envFrom"`
-					} `json:"containers"`
-				} `json:"spec"`
-			} `json:"items"`
-		}
-		s.api.do(ctx, "", "GET", s.api.collection("pod"), nil, &pods)
-		for _, p := range pods.Items {
-			uid, sources := p.Metadata.UID, p.Spec.Containers[0].EnvFrom
-			if settled[uid] || sources == nil {
-				continue
+// playKubelet runs a fakeContainer in each pod of the namespace until the test ends. The pods have
+// no node, so a finalizer makes a deleted one linger.
+func (s *kubeScene) playKubelet(api *kubeClient) {
+	ctx := context.Background()
+	patch := func(path string, body kubeFields) bool {
+		_, err := api.do(ctx, "", "PATCH", api.collection("pod")+"/"+path, body, &struct{}{})
+		return err == nil
+	}
+	read := func(n kubeName) kubeData {
+		for {
+			if o, err := api.getObject(ctx, n); err == nil || s.t.Context().Err() != nil {
+				return o.data
 			}
-			env, missing, outdated := kubeData{}, false, false
-			for _, source := range sources {
-				name := kubeName{kubeSecret, source.SecretRef.Name}
-				if name.name == "" {
-					name = kubeName{kubeConfigMap, source.ConfigMapRef.Name}
-				}
-				o, _ := s.api.getObject(ctx, name)
-				maps.Copy(env, o.data)
-				missing = missing || !o.exists()
-				version := p.Metadata.Annotations[syncSpec{object: name}.versionAnnotation()]
-				outdated = outdated || version != "" && version != o.version()
-			}
-			has := func(word string) bool { return slices.Contains(slices.Collect(maps.Values(env)), word) }
-			waiting := func(reason string) kubeFields { return kubeFields{"waiting": kubeFields{"reason": reason}} }
-			now := time.Now().UTC().Format(time.RFC3339)
-			container := kubeFields{"name": "app", "image": "app", "imageID": "", "ready": false, "restartCount": restarts[uid]}
-			phase, ready, retry := "Running", "False", true
-			switch {
-			case has("pending"), outdated:
-				continue
-			case has("pull"):
-				phase, container["state"] = "Pending", waiting("ImagePullBackOff")
-			case missing || env["A"] == "": // every container needs A, as if through secretKeyRef
-				phase, container["state"] = "Pending", waiting("CreateContainerConfigError")
-			case has("crash"):
-				restarts[uid]++
-				container["state"] = waiting("CrashLoopBackOff")
-				container["lastState"] = kubeFields{"terminated": kubeFields{"exitCode": 3, "message": "private details"}}
-			default:
-				retry, container["state"] = false, kubeFields{"running": kubeFields{"startedAt": now}}
-				if !has("hang") {
-					ready, container["ready"] = "True", true
-				}
-			}
-			s.mu.Lock()
-			s.starts = append(s.starts, containerStart{p.Metadata.Name, uid, env})
-			s.mu.Unlock()
-			status := kubeFields{
-				"phase": phase, "containerStatuses": []any{container},
-				"conditions": []any{kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": now}},
-			}
-			err := s.api.do(ctx, "", "PATCH", s.api.collection("pod")+"/"+p.Metadata.Name+"/status", kubeFields{"status": status}, &struct{}{})
-			settled[uid] = err == nil && !retry
 		}
 	}
+	reported := map[string]string{}
+	for isLast := false; !isLast; time.Sleep(500 * time.Millisecond) {
+		isLast = s.t.Context().Err() != nil
+		pods, _, _ := api.listPods(ctx)
+		for _, p := range pods {
+			name, uid := p.Metadata.Name, p.Metadata.UID
+			if deleted := p.Metadata.DeletionTimestamp; isLast || !deleted.IsZero() {
+				if isLast || time.Since(deleted) > 2*time.Second {
+					patch(name, kubeFields{"metadata": kubeFields{"finalizers": nil}})
+				}
+				continue
+			}
+			if p.Spec.Containers[0].Name != "app" {
+				continue
+			}
+			s.mu.Lock()
+			if s.containers[uid] == nil {
+				s.containers[uid] = newFakeContainer("app")
+				patch(name, kubeFields{"metadata": kubeFields{"finalizers": []string{"example.com/linger"}}})
+			}
+			s.containers[uid].step(p.Spec, read, false)
+			status := s.containers[uid].podStatus()
+			s.mu.Unlock()
+			if fmt.Sprint(status) != reported[uid] && patch(name+"/status", kubeFields{"metadata": kubeFields{"uid": uid}, "status": status}) {
+				reported[uid] = fmt.Sprint(status)
+			}
+		}
+	}
+}
+
+// waitStarts waits until a number of containers have tried to start with a value of A.
+func (s *kubeScene) waitStarts(count int, value string) {
+	s.t.Helper()
+	s.poll(func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		others := func(c *fakeContainer) bool { return c.env["A"] != value }
+		if got := len(slices.DeleteFunc(slices.Collect(maps.Values(s.containers)), others)); got < count {
+			return fmt.Errorf("%d containers have started with %s, want %d", got, value, count)
+		}
+		return nil
+	})
+}
+
+// manifest writes the Deployment web to a file, as add creates it, and returns the file's name.
+func (s *kubeScene) manifest(replicas int) string {
+	file := filepath.Join(s.dir, "web.yaml")
+	writeFile(s.t, file, fmt.Sprintf("---\n{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {replicas: %d, selector: {matchLabels: {app: web}}, "+
+		"template: {metadata: {labels: {app: web}}, spec: {tolerations: [{operator: Exists}], containers: [{name: app, image: app, %s}]}}}}", replicas, webSecret))
+	return file
 }
 
 // poll is eventually, at a rate that the API server can bear.
@@ -317,21 +307,19 @@ func (s *kubeScene) waitData(name string, want kubeData) {
 // their UIDs.
 func (s *kubeScene) wantPods(count int, want kubeData) (uids []string) {
 	s.t.Helper()
-	var pods struct {
-		Items []kubePod `json:"items"`
-	}
-	if err := s.api.do(s.t.Context(), "", "GET", s.api.collection("pod")+"?labelSelector=app%3Dweb", nil, &pods); err != nil {
+	pods, _, err := s.api.listPods(s.t.Context())
+	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	envs := map[string]kubeData{}
-	for _, start := range s.starts {
-		envs[start.uid] = start.env
-	}
-	for _, p := range pods.Items {
-		if uids = append(uids, p.Metadata.UID); !maps.Equal(envs[p.Metadata.UID], want) {
-			s.t.Errorf("%s runs with %q, want %q", p.Metadata.Name, envs[p.Metadata.UID], want)
+	for _, p := range pods {
+		if p.Metadata.Labels["app"] != "web" || !p.Metadata.DeletionTimestamp.IsZero() {
+			continue
+		}
+		uids = append(uids, p.Metadata.UID)
+		if c := s.containers[p.Metadata.UID]; c == nil || !maps.Equal(c.env, want) {
+			s.t.Errorf("%s has the container %+v, want %q", p.Metadata.Name, c, want)
 		}
 	}
 	if len(uids) != count {
@@ -373,6 +361,7 @@ func TestKubernetesSync(t *testing.T) {
 	k := connectKubernetes(t)
 	shared := startCluster(t, 1, k.trusted, stableLeader).nodes[0]
 	one, two := kubeData{"A": "1"}, kubeData{"A": "2"}
+	const unchecked = "next start|nothing checked"
 	const upToDate, crashed = "1 of 1", `failed: deployment/web, container app: exit status 3`
 
 	scenes := map[string]func(s *kubeScene){
@@ -393,9 +382,7 @@ func TestKubernetesSync(t *testing.T) {
 
 			// A new recipient, a reapplied manifest and a restart of sync replace no pod.
 			s.okWithStderr("", "", "share", s.ns, s.ns, newShell(s.t, adminKey).newAgeKey("age.key"), "-y")
-			manifest := filepath.Join(s.dir, "web.yaml")
-			writeFile(s.t, manifest, "---\n"+strings.ReplaceAll(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {replicas: 3, selector: {matchLabels: {app: web}},
-				template: {metadata: {labels: {app: web}}, spec: {tolerations: [{operator: Exists}], containers: [{name: app, image: app, `+webSecret+`}]}}}}`, "\t", " "))
+			manifest := s.manifest(3)
 			for _, mode := range []string{"--server-side=false", "--server-side"} {
 				kubectl(s.t, "-n", s.ns, "apply", mode, "-f", manifest)
 			}
@@ -433,28 +420,107 @@ func TestKubernetesSync(t *testing.T) {
 
 		"missing key": func(s *kubeScene) {
 			s.mustRun("set", s.ns, "B=1")
-			s.deploy(kubeDeployment, "replicas: 1")
-			s.change(1, "container app: CreateContainerConfigError", "rm A")
-			s.waitData("secret/web", kubeData{"A": "1", "B": "1"})
+			s.add(kubeDeployment, "web", "replicas: 1", `env: [{name: A, valueFrom: {secretKeyRef: {name: web, key: A}}}]`)
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			before := s.object("secret/web").metadata.ResourceVersion
+			if s.change(1, "deployment/web needs the key A", "rm A"); s.object("secret/web").metadata.ResourceVersion != before {
+				s.t.Error("the object was written")
+			}
 			s.change(0, upToDate, "set A=1")
 			s.change(0, upToDate, "rm B")
 			s.wantPods(1, one)
 		},
 
 		"progress deadline": func(s *kubeScene) {
-			s.deploy(kubeDeployment, "replicas: 1, progressDeadlineSeconds: 3")
-			s.change(1, "container app: not ready after 3s", "set A=hang")
+			s.deploy(kubeDeployment, "replicas: 1, progressDeadlineSeconds: 30")
+			s.change(1, "container app: not ready after 30s", "set A=hang")
 			s.waitData("secret/web", one)
+		},
+
+		"replace and undo": func(s *kubeScene) {
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.add(kubeDeployment, "web", "replicas: 3", webSecret)
+			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
+			s.mustRun("set", s.ns, "A=2")
+			s.sync.waitForLog("restarting")
+			manifest := s.manifest(3)
+			s.poll(func() error { // it conflicts with the controller's writes
+				return exec.Command("kubectl", "-n", s.ns, "replace", "-f", manifest).Run()
+			})
+			s.waitState("secret/web", "running")
+			s.wantPods(3, two)
+
+			restarts := strings.Count(s.sync.errorOutput(), "restarting")
+			kubectl(s.t, "-n", s.ns, "rollout", "undo", "deployment/web")
+			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
+			version := s.object("secret/web").version()
+			kubectl(s.t, "-n", s.ns, "wait", "deployment/web", "--for", `jsonpath={.metadata.annotations.secret\.confman/web}=`+version, "--timeout", "2m")
+			if s.wantPods(3, two); strings.Count(s.sync.errorOutput(), "restarting") != restarts {
+				s.t.Error("sync has restarted pods that were current")
+			}
+		},
+
+		"reset by Helm": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 2")
+			s.sync.cmd.Process.Signal(syscall.SIGSTOP) // keeps it between two passes
+			defer s.sync.cmd.Process.Signal(syscall.SIGCONT)
+			s.send("PATCH", "secret/web", `{metadata: {labels: {app.kubernetes.io/managed-by: Helm}}, stringData: {A: changeme}}`)
+			s.send("PATCH", "deployment/web", `spec: {template: {metadata: {annotations: {image: next}}}}`)
+			s.waitStarts(2, "changeme")
+			s.sync.cmd.Process.Signal(syscall.SIGCONT)
+			s.sync.waitForLog("(?s)Helm also manages.*pods with other data.*is up to date")
+			s.wantPods(2, one)
+		},
+
+		"scaled up during a bad rollout": func(s *kubeScene) {
+			s.deploy(kubeDeployment, "replicas: 4")
+			s.mustRun("set", s.ns, "A=hang")
+			s.waitStarts(2, "hang")
+			s.send("PATCH", "deployment/web", "spec: {replicas: 8}")
+			s.waitStarts(7, "hang")
+			s.change(0, upToDate, "set A=1")
+			s.wantPods(8, one)
+		},
+
+		"paused": func(s *kubeScene) {
+			s.send("POST", "secret", `{metadata: {name: web, annotations: {confman/owner: confman-sync}}, stringData: {A: "1"}}`)
+			s.add(kubeDeployment, "web", "replicas: 1", webSecret)
+			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
+			kubectl(s.t, "-n", s.ns, "rollout", "pause", "deployment/web")
+			s.start("secret/web NS")
+			s.waitState("secret/web", "running")
+			s.change(0, unchecked, "set A=2")
+			kubectl(s.t, "-n", s.ns, "rollout", "resume", "deployment/web")
+			s.waitState("secret/web", "running")
+			s.wantPods(1, two)
+		},
+
+		"no pod tries the change": func(s *kubeScene) {
+			s.start("secret/web NS", "secret/db NS", "secret/bare NS")
+			for _, name := range []string{"web", "db", "bare"} {
+				s.waitState("secret/"+name, "running")
+			}
+			s.add(kubeDeployment, "web", "replicas: 0", webSecret)
+			s.add(kubeStatefulSet, "db", "replicas: 1, updateStrategy: {rollingUpdate: {partition: 1}}", `envFrom: [{secretRef: {name: db}}]`)
+			s.add("/apis/apps/v1/namespaces/"+s.ns+"/replicasets", "bare", "replicas: 1", `envFrom: [{secretRef: {name: bare}}]`)
+			kubectl(s.t, "-n", s.ns, "wait", "statefulset/db", "replicaset/bare", "--for", "jsonpath={.status.readyReplicas}=1", "--timeout", "2m")
+			s.change(0, unchecked, "set A=crash")
+			for _, name := range []string{"web", "db", "bare"} {
+				s.waitState("secret/"+name, "next-start: .*/"+name)
+			}
 		},
 
 		"pods that do not start": func(s *kubeScene) {
 			s.deploy(kubeDeployment, "replicas: 1")
-			pods := s.wantPods(1, one)
 			s.change(1, "pending: secret/web.*rolled back", "set A=hang -wait 5s -rollback")
 			s.waitState("secret/web", "running")
+			pods := s.wantPods(1, one) // a new pod that starts after the rollback may replace the old one
 			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 1}")
 			for _, value := range []string{"pull", "pending"} {
 				s.change(1, "pending: secret/web", "set -wait 6s A="+value)
+				s.waitStarts(1, value)
 				s.waitData("secret/web", kubeData{"A": value})
 				s.waitState("secret/web", "starting")
 			}
@@ -467,18 +533,18 @@ func TestKubernetesSync(t *testing.T) {
 			s.change(0, upToDate, "set A=2")
 			s.wantPods(2, two)
 			s.mustRun("set", s.ns, "A=hang")
-			s.poll(func() error {
-				s.mu.Lock()
-				defer s.mu.Unlock()
-				if last := s.starts[len(s.starts)-1]; last.env["A"] != "hang" {
-					return fmt.Errorf("the last start is %v", last)
-				}
-				return nil
-			})
+			s.waitStarts(1, "hang")
 			s.mustRun("set", s.ns, "A=2")
 			s.obey(s.waitState("secret/web", "failed: statefulset/web .* delete pod web-1$"))
 			s.waitState("secret/web", "running")
 			s.wantPods(2, two)
+		},
+
+		"StatefulSet heals itself": func(s *kubeScene) {
+			s.deploy(kubeStatefulSet, "replicas: 1")
+			s.change(1, "statefulset/web, container app: exit status 3", "set A=crash")
+			s.change(0, upToDate, "set A=1")
+			s.wantPods(1, one)
 		},
 
 		"DaemonSet": func(s *kubeScene) {
@@ -517,8 +583,8 @@ func TestKubernetesSync(t *testing.T) {
 				s.waitState(name, "next-start")
 				s.waitData(name, two)
 			}
-			if all := kubectl(s.t, "-n", s.ns, "get", "deployments,statefulsets", "-o", "json"); strings.Contains(all, "secret.confman/") {
-				s.t.Errorf("a workload was annotated: %s", all)
+			if all := kubectl(s.t, "-n", s.ns, "get", "deployments,statefulsets", "-o", "jsonpath={..template}"); strings.Contains(all, "secret.confman/") {
+				s.t.Errorf("a template was annotated: %s", all)
 			}
 		},
 
@@ -581,10 +647,9 @@ func TestKubernetesSync(t *testing.T) {
 			s.wantSamePods(pods, one)
 
 			s.send("DELETE", "secret/web", "")
-			s.sync.waitForLog(`(?s)created .*is up to date`)
-			if now := s.wantPods(1, one); slices.Equal(now, pods) {
-				s.t.Error("the pod was not replaced")
-			}
+			s.waitData("secret/web", one)
+			s.waitState("secret/web", "running")
+			s.wantSamePods(pods, one)
 		},
 
 		"refusals": func(s *kubeScene) {
@@ -672,7 +737,6 @@ func TestKubernetesSync(t *testing.T) {
 			s.sync.waitForLog("cannot reach")
 			s.send("DELETE", "secret/web", "")
 			s.waitData("secret/web", one)
-			s.sync.waitForLog("(?s)cannot reach.*is up to date")
 
 			// Nor does a new process touch the object, so pods still start.
 			s.sync.stopSync()
@@ -712,9 +776,9 @@ func TestKubernetesSync(t *testing.T) {
 
 			// In mid-rollout, only a rollback restores the previous data.
 			s.mustRun("set", s.ns, "A=hang")
-			s.sync.waitForLog("(?s)is up to date.*restarting")
+			s.waitStarts(1, "hang")
+			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 20}")
 			restart()
-			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 1}")
 			s.waitState("secret/web", "failed: .*not ready")
 			s.waitData("secret/web", kubeData{"A": "hang"})
 			s.change(0, upToDate, "set A=2")

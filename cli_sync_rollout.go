@@ -1,298 +1,515 @@
-// This file holds one pass of "confman sync": it writes the object, restarts the workloads that use
-// it through their own rolling update, and judges the new pods.
+// This file restarts the workloads that use the objects of "confman sync", through their own rolling
+// update, and decides whether their pods speak against a change.
 //
-// Progress is stored in an annotation of each workload, so a pass can stop anywhere and a new
-// process resumes it. VERSION identifies the object's data:
+// A workload has up to two annotations for each object, both named KIND.confman/NAME. The one in its
+// pod template is the mark: changing it restarts the pods, which inherit it. It is usually VERSION,
+// which identifies the object's data. The one in its own metadata lets a new process resume:
 //
-//	absent           record VERSION; restart only if the data has just changed
-//	VERSION          nothing to do, even if someone has reverted the template
-//	VERSION rolling  record VERSION once the rollout is complete and has stayed healthy
-//	anything else    set "VERSION rolling", and VERSION in the pod template
+//	absent           the pods have what the object holds
+//	VERSION          they have that version
+//	VERSION rolling  they are being restarted with that version
 //
-// Only the data that a failed rollout restores is kept in memory.
+// Other tools remove and revert both, so a running process goes by the pods instead.
 
 package main
 
 import (
 	"cmp"
 	"context"
-	"crypto/hmac"
-	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
 
 const (
-	ownerAnnotation = "confman/owner" // names the service account that may write an object
-	rollingSuffix   = " rolling"
+	rollingSuffix = " rolling"
 
 	// defaultProgressDeadline applies to the kinds of workload that have no such field.
 	defaultProgressDeadline = 10 * time.Minute
+
+	// maxCorrections limits the restarts for stale pods in one trial. A controller that keeps
+	// overwriting the object would otherwise start a new period, and a restart, forever.
+	maxCorrections = 3
 )
 
-// versionAnnotation returns the name of the annotation that workloads carry for this object.
+// versionAnnotation returns the name of the annotations that workloads carry for this object.
 func (spec syncSpec) versionAnnotation() string {
 	return spec.object.kind + ".confman/" + spec.object.name
 }
 
-// version identifies the object's data. The same data has the same version, so a rollback leads
-// back to the pods that are still running. The UID is the key, so that someone who may read only
-// workloads cannot test guesses of a secret.
-func (o kubeObject) version() string {
-	if !o.exists() {
-		return "none"
-	}
-	mac := hmac.New(sha256.New, []byte(o.metadata.UID))
-	for _, key := range slices.Sorted(maps.Keys(o.data)) {
-		fmt.Fprintf(mac, "%q%q", key, o.data[key])
-	}
-	return fmt.Sprintf("%x", mac.Sum(nil)[:16])
+// A syncedWorkload is a workload that uses an object, with what sync remembers about it.
+type syncedWorkload struct {
+	kubeWorkload
+	pods    []*syncedPod // oldest first
+	leaving []*syncedPod // deleted, but maybe still running
+
+	applied map[*syncedObject]*dataPeriod // what it was last restarted for, for each object that it uses
+	trial   *workloadTrial                // nil if sync has no rollout open
 }
 
-// A workloadRollout is what sync remembers about a workload from a change to the end of its rollout.
-type workloadRollout struct {
-	fallback   kubeData  // what the workload was healthy with; nil if it was not, or that is unknown
-	unmarked   bool      // its pod template had no version then
-	rolledBack bool      // the data has returned to fallback
-	began      time.Time // when the template last changed
-	stable     time.Time // since when the rollout is complete, with no restart; zero if it is not
-	restarts   int       // of all new containers
+// A workloadTrial lasts from a restart of a workload until its rollout is complete and has stayed
+// healthy. It covers all objects that change meanwhile.
+type workloadTrial struct {
+	changes    map[*syncedObject]triedChange
+	wasHealthy bool   // before the first change; if not, a failure restores nothing
+	template   string // the templateID that is tried
+	isRepair   bool   // no data has changed, but some pods were stale
+	overtaken  bool   // someone else has changed the template since
+	failure    string // the evidence that has not led to a restore; it lasts until the pods recover
+
+	progress  trialProgress // since the last restart
+	corrected []*dataPeriod // the periods whose stale pods have had a restart
+	restarts  int           // how many such restarts there were
 }
 
-func (s *syncer) rolloutOf(w kubeWorkload) *workloadRollout {
-	if s.rollouts[w.Metadata.UID] == nil {
-		s.rollouts[w.Metadata.UID] = &workloadRollout{began: time.Now()}
-	}
-	return s.rollouts[w.Metadata.UID]
+type triedChange struct {
+	fallback kubeData // what the workload had before; nil if that is unknown
+	at       time.Time
 }
 
-// reconcile makes the object hold s.data, and moves each workload one step towards it. rolling
-// reports whether any workload has further to go.
-func (s *syncer) reconcile(ctx context.Context) (status syncStatus, rolling bool, err error) {
-	object, err := s.kube.getObject(ctx, s.object)
-	if err != nil {
-		return status, false, err
-	}
-	if object.exists() && object.metadata.Annotations[ownerAnnotation] != s.kube.account {
-		reason := fmt.Sprintf("not owned by sync; to replace its data, run: kubectl -n %s annotate --overwrite %s %s=%s",
-			s.kube.namespace, s.object, ownerAnnotation, s.kube.account)
-		return syncStatus{stateFailed, reason}, false, nil
-	}
-	changed := !maps.Equal(object.data, s.data)
-	if changed {
-		if object, err = s.write(ctx, object); err != nil {
-			return status, false, err
-		}
-		if !maps.Equal(object.data, s.data) {
-			return syncStatus{stateFailed, "an admission webhook changes the data; exempt this object from it"}, false, nil
-		}
-	}
-	if s.noRestart {
-		return syncStatus{state: stateNextStart}, false, nil
-	}
-	workloads, err := s.kube.workloadsUsing(ctx, s.object)
-	if err != nil {
-		return status, false, err
-	}
-
-	// Without any workload, as for an Ingress certificate, the change is in effect.
-	status.state = stateRunning
-	if workloads != nil && !slices.ContainsFunc(workloads, kubeWorkload.isRestartable) {
-		status.state = stateNextStart
-	}
-	unfinished := map[string]bool{}
-	for _, w := range workloads {
-		if !w.isRestartable() {
-			continue
-		}
-		own, ownErr := s.advanceWorkload(ctx, w, object, changed)
-		err = cmp.Or(err, ownErr) // the other workloads continue
-		unfinished[w.Metadata.UID] = own.state != stateRunning || ownErr != nil
-		rolling = rolling || own.state != stateRunning
-		if own.state != stateRunning && status.state != stateFailed {
-			status = own
-		}
-	}
-	maps.DeleteFunc(s.rollouts, func(uid string, _ *workloadRollout) bool { return !unfinished[uid] })
-
-	if !maps.Equal(object.data, s.data) { // a rollout has failed, and pods must stop reading its data
-		return s.reconcile(ctx)
-	}
-	return status, rolling, err
+type trialProgress struct {
+	began    time.Time
+	advanced time.Time // when ready last grew; the deadline counts from here
+	ready    int       // the most pods that were ready with the data
+	stable   time.Time // since when all started pods are ready with it; zero if they are not
+	starts   int       // of all containers, then
+	proven   bool      // that has lasted for -healthy, even if some pods never started
 }
 
-// write gives the object s.data, and returns the result.
-func (s *syncer) write(ctx context.Context, old kubeObject) (object kubeObject, err error) {
-	if !s.noRestart {
-		if err := s.prepareWorkloads(ctx, old); err != nil {
-			return object, err
-		}
-	}
-	verb := "updated"
-	if old.exists() {
-		object, err = s.kube.replaceData(ctx, s.object, old, s.data)
-	} else {
-		verb = "created"
-		object, err = s.kube.createObject(ctx, s.object, kubeFields{ownerAnnotation: s.kube.account}, s.data)
-	}
-	if err != nil {
-		return object, err
-	}
-	s.warn("%s (%s)", verb, truncate(strings.Join(changedNames(old.data, s.data), ", "), 200))
-	return object, nil
+func newProgress() trialProgress { return trialProgress{began: time.Now(), advanced: time.Now()} }
+
+func (w *syncedWorkload) newTrial(wasHealthy bool) *workloadTrial {
+	return &workloadTrial{changes: map[*syncedObject]triedChange{}, wasHealthy: wasHealthy, template: w.templateID(), progress: newProgress()}
 }
 
-// prepareWorkloads notes what the workloads run with, before the object changes. A workload that
-// has no version yet gets the old one, so that it is restarted even if this process dies first.
-func (s *syncer) prepareWorkloads(ctx context.Context, old kubeObject) error {
-	workloads, err := s.kube.workloadsUsing(ctx, s.object)
-	if err != nil {
-		return err
+// has reports whether there is a trial, and it covers an object.
+func (t *workloadTrial) has(o *syncedObject) bool {
+	if t == nil {
+		return false
 	}
-	key := s.versionAnnotation()
-	for _, w := range workloads {
-		recorded := w.Metadata.Annotations[key]
-		if !w.isRestartable() || recorded != "" && recorded != old.version() {
-			continue
+	_, ok := t.changes[o]
+	return ok
+}
+
+// observe notes whether the workload uses an object, and resumes what an earlier process began.
+func (w *syncedWorkload) observe(o *syncedObject) {
+	if !w.Spec.Template.Spec.uses(o.object) {
+		delete(w.applied, o)
+		return
+	}
+	recorded, h := w.Metadata.Annotations[o.versionAnnotation()], o.history
+	if w.applied[o] == nil {
+		w.applied[o] = h.settled
+		isOlder := !w.Metadata.CreationTimestamp.After(h.first.from)
+		if earlier := periodOf(recorded); recorded != "" && isOlder && !earlier.sameData(h.settled) {
+			w.applied[o] = earlier
 		}
-		if recorded == "" {
-			if err := s.kube.annotate(ctx, w, key, old.version(), nil); err != nil {
-				return err
+	}
+	if recorded == h.settled.version+rollingSuffix && !w.trial.has(o) {
+		if w.trial == nil {
+			w.trial = w.newTrial(false)
+		}
+		w.trial.changes[o] = triedChange{}
+	}
+}
+
+// judge looks for evidence against the changes that a workload has on trial, and acts on it.
+func (s *syncer) judge(w *syncedWorkload) {
+	t := w.trial
+	if t == nil {
+		return
+	}
+	if w.templateID() != t.template {
+		t.overtaken, t.failure = true, ""
+	}
+	for o := range t.changes {
+		if applied := w.applied[o]; applied != nil && o.data != nil && !maps.Equal(applied.data, o.data) {
+			return // the pods have data that is already being replaced
+		}
+	}
+
+	witnesses := slices.DeleteFunc(slices.Clone(w.pods), func(p *syncedPod) bool { return !t.isTriedBy(p) })
+	ready := len(slices.DeleteFunc(slices.Clone(witnesses), func(p *syncedPod) bool { return !p.isReady() }))
+	deadline := w.progressDeadline()
+	if ready > t.progress.ready && time.Since(t.progress.advanced) <= deadline {
+		t.progress.ready, t.progress.advanced = ready, time.Now()
+	}
+	for _, p := range witnesses {
+		for _, c := range p.containers {
+			failure := c.failure(deadline)
+			if failure == "" || c.excused || t.failure != "" {
+				continue
+			}
+			reason := fmt.Sprintf("%s, container %s: %s", w, c.Name, failure)
+			switch {
+			case t.overtaken:
+				s.log.problem("%s; keeping the data, because the pod template has changed since", reason)
+			case c.unready.Sub(t.progress.advanced) > deadline:
+				s.log.problem("%s; keeping the data, because that began after the deadline of the rollout", reason)
+			case t.wasHealthy && (s.restore(t, reason) || s.acquit(t, reason)):
+				return
+			default:
+				t.failure = reason
 			}
 		}
-		delete(s.rollouts, w.Metadata.UID)
-		if w.isHealthy() {
-			r := s.rolloutOf(w)
-			r.fallback, r.unmarked = old.data, w.Spec.Template.Metadata.Annotations[key] == ""
+	}
+}
+
+// isTriedBy reports whether a pod has started with a change, and with no data that is out of date.
+func (t *workloadTrial) isTriedBy(p *syncedPod) bool {
+	hasOtherData := slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.run.hasOtherData() })
+	return !hasOtherData && slices.ContainsFunc(slices.Collect(maps.Keys(t.changes)), p.isCurrent)
+}
+
+// restore undoes the newest changes of a failed trial that can still be undone, and reports whether
+// there were any. If the pods keep failing, the next call undoes the ones before.
+func (s *syncer) restore(t *workloadTrial, reason string) bool {
+	var suspects []*syncedObject
+	var newest time.Time
+	for _, o := range s.objects {
+		c := t.changes[o]
+		isDecided := o.change.rejected != "" || o.change.acquitted
+		if len(c.fallback) == 0 || isDecided || maps.Equal(c.fallback, o.data) || c.at.Before(newest) || s.refusal(o, c.fallback) != "" {
+			continue
 		}
+		if c.at.After(newest) {
+			suspects, newest = nil, c.at
+		}
+		suspects = append(suspects, o)
+	}
+	for _, o := range suspects {
+		s.log.printf("%s: %s; restoring the previous data until the next change", o.object, reason)
+		o.data, o.change.rejected = t.changes[o].fallback, reason
+	}
+	return suspects != nil
+}
+
+// acquit puts back the rejected changes of a trial that has failed without them, and reports whether
+// there were any. It happens once per change, so that an outage cannot restart the pods forever.
+func (s *syncer) acquit(t *workloadTrial, reason string) (found bool) {
+	for _, o := range s.objects {
+		if t.has(o) && o.change.rejected != "" {
+			s.log.printf("%s: %s, with the previous data too; putting the latest data back", o.object, reason)
+			o.change, found = dataChange{data: o.change.data, acquitted: true}, true
+		}
+	}
+	return found
+}
+
+// advance takes the next step for a workload, and adds its status to those of the objects that it
+// uses, among some that hold their data. It reports whether the workload has further to go.
+func (p *syncPass) advance(ctx context.Context, w *syncedWorkload, objects []*syncedObject) (isRolling bool) {
+	objects = slices.DeleteFunc(slices.Clone(objects), func(o *syncedObject) bool { return w.applied[o] == nil })
+	var changed, lagging []*syncedObject
+	for _, o := range objects {
+		isCurrent := w.pods != nil && !slices.ContainsFunc(w.pods, func(p *syncedPod) bool { return !p.isCurrent(o) })
+		switch {
+		case w.applied[o].sameData(o.history.settled), isCurrent && !w.trial.has(o):
+			w.applied[o] = o.history.settled
+			if w.mayCorrect(w.keptData(o)) {
+				lagging = append(lagging, o)
+			}
+		case w.isRestartable():
+			changed = append(changed, o)
+		}
+	}
+
+	var err error
+	var blocked []*syncedObject // those that cannot go on after err
+	switch {
+	case changed != nil:
+		blocked, err = changed, p.restart(ctx, w, changed)
+	case lagging != nil:
+		blocked, err = lagging, p.correct(ctx, w, lagging)
+	case w.trial != nil && w.hasPassed():
+		blocked = slices.DeleteFunc(slices.Clone(objects), func(o *syncedObject) bool { return !w.trial.has(o) })
+		if err = p.record(ctx, w, objects, nil); err == nil {
+			w.trial = nil
+			p.log.printf("%s is up to date", w)
+		}
+	default:
+		err = p.record(ctx, w, objects, w.trial)
+	}
+
+	var afterErr syncStatus
+	if err != nil {
+		afterErr = p.statusAfter(ctx, err, syncStatus{state: stateStarting})
+	}
+	for _, o := range objects {
+		status := p.statusOf(w, o)
+		if err != nil && slices.Contains(blocked, o) {
+			status = afterErr
+		}
+		o.status = o.status.worst(status)
+		isRolling = isRolling || status.state == stateStarting || err == nil && w.trial.has(o)
+	}
+	return isRolling
+}
+
+// record stores in a workload's metadata which version of some objects it has, and which of them a
+// trial covers.
+func (s *syncer) record(ctx context.Context, w *syncedWorkload, objects []*syncedObject, t *workloadTrial) error {
+	annotations := kubeFields{}
+	for _, o := range objects {
+		value := w.applied[o].version
+		if t.has(o) {
+			value += rollingSuffix
+		}
+		if key := o.versionAnnotation(); w.Metadata.Annotations[key] != value {
+			annotations[key] = value
+		}
+	}
+	if len(annotations) == 0 || w.Metadata.controller().Controller {
+		return nil
+	}
+	return s.kube.annotate(ctx, &w.kubeWorkload, annotations, nil)
+}
+
+// restart restarts a workload for objects whose data has changed, and puts that on trial.
+func (s *syncer) restart(ctx context.Context, w *syncedWorkload, objects []*syncedObject) error {
+	wasHealthy := w.isHealthy() && !w.isFailingRollout()
+	if err := s.mark(ctx, w, objects); err != nil {
+		return err
+	}
+	isNew := w.trial == nil || w.trial.progress.proven || w.trial.overtaken || w.trial.isRepair
+	t := w.newTrial(wasHealthy)
+	if !isNew { // the last data that is known to work is still that from before the open trial
+		t.changes, t.wasHealthy = w.trial.changes, w.trial.wasHealthy
+	}
+	for _, p := range w.pods {
+		for _, c := range p.containers {
+			c.ignored = c.run.number
+			if isNew {
+				c.excused = !c.unready.IsZero()
+			}
+		}
+	}
+	for _, o := range objects {
+		c := triedChange{t.changes[o].fallback, t.progress.began}
+		if o.change.rejected != "" {
+			c.fallback = o.data // never the rejected data, even if this workload has passed with it
+		} else if !t.has(o) {
+			c.fallback = w.applied[o].data
+		}
+		t.changes[o], w.applied[o] = c, o.history.settled
+		s.log.printf("%s: restarting %s", o.object, w)
+	}
+	w.trial = t
+	return nil
+}
+
+// correct restarts a workload that would keep stale pods.
+func (s *syncer) correct(ctx context.Context, w *syncedWorkload, objects []*syncedObject) error {
+	var periods []*dataPeriod
+	for _, o := range objects {
+		periods = append(periods, w.keptData(o)...)
+	}
+	if err := s.mark(ctx, w, objects); err != nil {
+		return err
+	}
+	if w.trial == nil {
+		w.trial = w.newTrial(false)
+		w.trial.isRepair = true
+	}
+	t := w.trial
+	t.progress, t.corrected, t.restarts = newProgress(), append(t.corrected, periods...), t.restarts+1
+	for _, o := range objects {
+		if !t.has(o) {
+			t.changes[o] = triedChange{}
+		}
+		s.log.printf("%s: restarting %s, which has pods with other data", o.object, w)
 	}
 	return nil
 }
 
-// advanceWorkload takes the next step for a workload, as in the table at the top of this file.
-func (s *syncer) advanceWorkload(ctx context.Context, w kubeWorkload, object kubeObject, changed bool) (syncStatus, error) {
-	key, version := s.versionAnnotation(), object.version()
-	running, starting := syncStatus{state: stateRunning}, syncStatus{state: stateStarting}
-	switch recorded := w.Metadata.Annotations[key]; {
-	case recorded == version:
-		return running, nil
-	case recorded == "" && !changed:
-		return running, s.kube.annotate(ctx, w, key, version, nil)
-	case recorded != version+rollingSuffix:
-		r := s.rolloutOf(w)
-		r.began, r.stable = time.Now(), time.Time{}
-		template := kubeFields{key: version}
-		if maps.Equal(r.fallback, object.data) {
-			r.rolledBack = true
-			if r.unmarked { // only the very same template keeps the old pods
-				template[key] = nil
-			}
-		}
-		err := s.kube.annotate(ctx, w, key, version+rollingSuffix, template)
-		if err == nil {
-			s.warn("restarting %s", w)
-		}
-		return starting, err
+// mayCorrect reports whether pods with the data of some periods call for another restart.
+func (w *syncedWorkload) mayCorrect(periods []*dataPeriod) bool {
+	if w.trial == nil {
+		return periods != nil
 	}
-
-	pods, err := s.kube.podsOf(ctx, w)
-	if err != nil {
-		return starting, err
-	}
-	r, restarts := s.rolloutOf(w), 0
-	var stuck string
-	for _, p := range pods {
-		// Pods inherit the annotation of the template that they were created from.
-		if p.Metadata.Annotations[key] != w.Spec.Template.Metadata.Annotations[key] {
-			if s.isStuck(w, r, p) {
-				stuck = fmt.Sprintf("%s does not replace its unready pod; run: kubectl -n %s delete pod %s", w, s.kube.namespace, p.Metadata.Name)
-			}
-			continue
-		}
-		for _, c := range p.containers() {
-			restarts += c.RestartCount
-			if failure := c.failure(p, w.progressDeadline()); failure != "" {
-				reason := fmt.Sprintf("%s, container %s: %s", w, c.Name, failure)
-				r.stable = time.Time{}
-				s.restore(r, reason)
-				return syncStatus{stateFailed, reason}, nil
-			}
-		}
-	}
-
-	if !w.isComplete() {
-		r.stable = time.Time{}
-		if stuck != "" {
-			return syncStatus{stateFailed, stuck}, nil
-		}
-		return starting, nil
-	}
-	if r.stable.IsZero() || restarts != r.restarts {
-		r.stable, r.restarts = time.Now(), restarts
-	}
-	if time.Since(r.stable) < s.healthy {
-		return starting, nil
-	}
-	if err := s.kube.annotate(ctx, w, key, version, nil); err != nil {
-		return starting, err
-	}
-	s.warn("%s is up to date", w)
-	return running, nil
+	isNew := func(p *dataPeriod) bool { return !slices.Contains(w.trial.corrected, p) }
+	return w.trial.restarts < maxCorrections && slices.ContainsFunc(periods, isNew)
 }
 
-// restore returns to the data that a failed workload was healthy with, until the next change. It
-// does so once per change, so that two workloads cannot restore each other's failure forever.
-func (s *syncer) restore(r *workloadRollout, reason string) {
-	if r.fallback == nil || s.rejected != "" || maps.Equal(r.fallback, s.data) {
-		return
+// mark changes a workload's pod template so that its controller replaces the pods that are stale.
+func (s *syncer) mark(ctx context.Context, w *syncedWorkload, objects []*syncedObject) error {
+	annotations, template := kubeFields{}, kubeFields{}
+	for _, o := range objects {
+		key, version := o.versionAnnotation(), o.history.settled.version
+		mark := version
+		// After a rollback, only the very same template keeps the old pods.
+		if i := slices.IndexFunc(w.pods, func(p *syncedPod) bool { return p.isCurrent(o) }); i >= 0 {
+			mark = w.pods[i].Metadata.Annotations[key]
+		}
+		keepsStale := slices.ContainsFunc(w.pods, func(p *syncedPod) bool { return p.isStale(o) && w.hasMarkOf(p, o) })
+		if keepsStale && mark == w.Spec.Template.Metadata.Annotations[key] {
+			mark = fmt.Sprint(version, " ", s.listed.Unix())
+		}
+		annotations[key], template[key] = version+rollingSuffix, mark
+		if mark == "" {
+			template[key] = nil
+		}
 	}
-	s.warn("%s; restoring the previous data until the next change", reason)
-	s.data, s.rejected = r.fallback, reason
-	s.current, s.fallbacks = s.lastGood(), nil
+	err := s.kube.annotate(ctx, &w.kubeWorkload, annotations, template)
+	if err == nil {
+		s.acted = time.Now()
+	}
+	return err
 }
 
-// isStuck reports whether an outdated pod blocks a StatefulSet, which waits for a pod to become
-// ready before it replaces it. Except after a rollback, the pod may just be slow to start.
-func (s *syncer) isStuck(w kubeWorkload, r *workloadRollout, p kubePod) bool {
-	patience := w.progressDeadline()
-	if r.rolledBack {
-		patience = s.healthy
-	}
-	isUnready := slices.ContainsFunc(p.containers(), func(c containerStatus) bool { return !c.Ready })
-	return w.kind == kubeStatefulSet && w.isObserved() && isUnready && time.Since(r.began) >= patience
+// hasMarkOf reports whether a pod has the mark of the workload's template for an object.
+func (w *syncedWorkload) hasMarkOf(p *syncedPod, o *syncedObject) bool {
+	key := o.versionAnnotation()
+	return p.Metadata.Annotations[key] == w.Spec.Template.Metadata.Annotations[key]
 }
 
-// failure describes how a container of a new pod has failed, or returns "". A container that waits
-// for a node or an image has not failed, because the settings are not the cause.
-func (c containerStatus) failure(p kubePod, deadline time.Duration) string {
-	const missingKey = "CreateContainerConfigError"
-	exit := cmp.Or(c.State.Terminated, c.LastState.Terminated)
-	switch {
-	case c.Ready:
+// keptData returns the other data that the workload's pods will keep unless it is restarted.
+func (w *syncedWorkload) keptData(o *syncedObject) (periods []*dataPeriod) {
+	for _, p := range w.pods {
+		switch {
+		case !w.replaces(p) || !w.isObserved() || !w.hasMarkOf(p, o):
+		case !p.isReady(): // it holds up any rollout, unless it is about to crash
+			periods = append(periods, p.keptData(o, o.healthy)...)
+		case w.hasReplacedPods():
+			periods = append(periods, p.keptData(o, 0)...)
+		}
+	}
+	return periods
+}
+
+// hasPassed updates the progress of the trial, and reports whether it is over.
+func (w *syncedWorkload) hasPassed() bool {
+	if w.isRestartable() && !w.canTry() {
+		return w.isObserved()
+	}
+	t, isStable, starts := w.trial, w.isHealthy(), 0
+	var healthy time.Duration
+	for o := range t.changes {
+		healthy = max(healthy, o.healthy)
+		isStable = isStable && !slices.ContainsFunc(w.pods, func(p *syncedPod) bool { return p.isStale(o) && !w.isPartitioned(p) })
+	}
+	for _, p := range w.pods {
+		for _, c := range p.containers {
+			isStable, starts = isStable && c.unready.IsZero(), starts+c.run.number
+		}
+	}
+	if !isStable {
+		t.progress.stable = time.Time{}
+		return false
+	}
+	if t.progress.stable.IsZero() || starts != t.progress.starts {
+		t.progress.stable, t.progress.starts = time.Now(), starts
+	}
+	if time.Since(t.progress.stable) < healthy {
+		return false
+	}
+	t.progress.proven, t.failure = true, ""
+	return w.isComplete()
+}
+
+// statusOf returns the status of an object as to one workload.
+func (s *syncer) statusOf(w *syncedWorkload, o *syncedObject) syncStatus {
+	if reason := s.failureOf(w, o); reason != "" {
+		return syncStatus{stateFailed, reason}
+	}
+	status := syncStatus{state: stateRunning}
+	if w.trial.has(o) && w.isRestartable() {
+		status.state = stateStarting
+	}
+	for _, p := range w.leaving {
+		if p.keptData(o, 0) != nil && !s.isOverdue(p) {
+			status.state = stateStarting
+		}
+	}
+	for _, p := range w.pods {
+		if p.isStale(o) && w.replaces(p) {
+			status.state = stateStarting
+		} else if p.isStale(o) {
+			status = status.worst(syncStatus{stateNextStart, w.String() + " has pods with earlier data"})
+		}
+	}
+	isTried := slices.ContainsFunc(w.pods, func(p *syncedPod) bool { return p.isCurrent(o) })
+	if !isTried && !w.canTry() {
+		status = status.worst(syncStatus{stateNextStart, "no pod of " + w.String() + " has tried the data"})
+	}
+	return status
+}
+
+// failureOf returns why a workload does not get an object's data, or "".
+func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
+	t := w.trial
+	if !t.has(o) {
 		return ""
-	case c.State.Waiting.Reason == missingKey:
-		return missingKey
-	case c.RestartCount >= 2 && exit != nil:
-		return exitStatus(exit.ExitCode).Error()
-	case c.RestartCount >= 2:
-		return fmt.Sprintf("not ready after %d restarts", c.RestartCount)
-	case c.State.Running == nil:
-		return ""
 	}
-	unready := min(time.Since(c.State.Running.StartedAt), time.Since(p.Status.Conditions.get("Ready").LastTransitionTime))
-	if unready >= deadline {
-		return fmt.Sprintf("not ready after %v", deadline)
+	// A kubelet reports CreateContainerConfigError for other objects too, and for some time after a
+	// repair. It reports nothing for a missing file.
+	if keys := w.Spec.Template.Spec.missingKeys(o.object, o.data); len(keys) > 0 && w.canTry() {
+		return fmt.Sprintf("%s needs the key %s, which the settings lack", w, keys[0])
+	}
+	if t.failure != "" {
+		return t.failure
+	}
+	if periods := w.keptData(o); periods != nil && !w.mayCorrect(periods) {
+		return fmt.Sprintf("%s has pods with other data even after a restart; check what reverts its template or the object, then run: kubectl -n %s rollout restart %[1]s",
+			w, s.kube.namespace)
+	}
+	for _, p := range w.pods {
+		if w.isStuckAt(p, o) {
+			return fmt.Sprintf("%s does not replace its unready pod; run: kubectl -n %s delete pod %s", w, s.kube.namespace, p.Metadata.Name)
+		}
 	}
 	return ""
 }
 
-// isRestartable reports whether a new template would replace the pods, and no operator would
-// revert it.
+// isStuckAt reports whether a stale pod blocks a StatefulSet, which waits for a pod to become ready
+// before it replaces it. A pod that crashes heals itself with the new data. Except after a rollback,
+// one that runs may just be slow to start.
+func (w *syncedWorkload) isStuckAt(p *syncedPod, o *syncedObject) bool {
+	patience := w.progressDeadline()
+	crashes := slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.exit != nil && !c.Ready })
+	if maps.Equal(w.trial.changes[o].fallback, o.data) && !crashes {
+		patience = o.healthy
+	}
+	isBlocking := w.kind == kubeStatefulSet && w.isObserved() && w.replaces(p) && !p.isReady()
+	return isBlocking && p.keptData(o, patience) != nil && time.Since(w.trial.progress.began) >= patience
+}
+
+// isFailingRollout reports whether the workload has a new template whose pods already fail.
+func (w *syncedWorkload) isFailingRollout() bool {
+	hasFailed := func(c *syncedContainer) bool { return c.failure(w.progressDeadline()) != "" }
+	return !w.hasReplacedPods() && slices.ContainsFunc(w.pods, func(p *syncedPod) bool { return slices.ContainsFunc(p.containers, hasFailed) })
+}
+
+// replaces reports whether a new template would replace a pod.
+func (w kubeWorkload) replaces(p *syncedPod) bool { return w.isRestartable() && !w.isPartitioned(p) }
+
+// isPartitioned reports whether a StatefulSet's partition keeps a pod on its old template.
+func (w kubeWorkload) isPartitioned(p *syncedPod) bool {
+	ordinal, err := strconv.Atoi(strings.TrimPrefix(p.Metadata.Name, w.Metadata.Name+"-"))
+	partition := w.Spec.UpdateStrategy.RollingUpdate.Partition
+	return partition > 0 && err == nil && ordinal-w.Spec.Ordinals.Start < partition
+}
+
+// isRestartable reports whether a new template would start a rollout, and no operator would revert it.
 func (w kubeWorkload) isRestartable() bool {
 	return !w.Spec.Paused && w.Spec.UpdateStrategy.Type != "OnDelete" && !w.Metadata.controller().Controller
+}
+
+// canTry reports whether a restart gives any pod the data.
+func (w kubeWorkload) canTry() bool {
+	desired, _, _ := w.podCounts()
+	return w.isRestartable() && desired > w.Spec.UpdateStrategy.RollingUpdate.Partition
+}
+
+// templateID changes whenever the pod template does, except for the marks.
+func (w kubeWorkload) templateID() string {
+	template := w.Spec.Template
+	annotations := maps.Clone(template.Metadata.Annotations)
+	maps.DeleteFunc(annotations, func(key, _ string) bool { return strings.Contains(key, ".confman/") })
+	return fmt.Sprintf("%x %q %q", template.digest, template.Metadata.Labels, annotations)
 }
 
 func (w kubeWorkload) progressDeadline() time.Duration {
@@ -318,9 +535,15 @@ func (w kubeWorkload) isHealthy() bool {
 // isObserved reports whether the status describes the current template.
 func (w kubeWorkload) isObserved() bool { return w.Status.ObservedGeneration >= w.Metadata.Generation }
 
+// hasReplacedPods reports whether the controller has no more pods to delete.
+func (w kubeWorkload) hasReplacedPods() bool {
+	desired, updated, _ := w.podCounts()
+	hasSurplus := w.kind == kubeDeployment && w.Status.Replicas > min(updated, desired)
+	return w.isObserved() && !hasSurplus && updated >= desired-w.Spec.UpdateStrategy.RollingUpdate.Partition
+}
+
 // isComplete reports whether the controller has finished the rollout.
 func (w kubeWorkload) isComplete() bool {
-	desired, updated, available := w.podCounts()
-	hasOldPods := w.kind == kubeDeployment && w.Status.Replicas > updated
-	return w.isObserved() && !hasOldPods && available >= desired && updated >= desired-w.Spec.UpdateStrategy.RollingUpdate.Partition
+	desired, _, available := w.podCounts()
+	return w.hasReplacedPods() && available >= desired
 }

@@ -1,14 +1,14 @@
-// Tests of "confman sync" without Kubernetes. A fake API server stores objects, and each test plays
-// the controllers. cli_sync_integration_test.go uses the real ones.
+// Tests of "confman sync" in the simulated cluster of cli_sync_cluster_test.go.
+// cli_sync_integration_test.go uses the real API server and controllers.
 
 package main
 
 import (
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"io"
+	"log"
 	"maps"
 	"net"
 	"net/http"
@@ -18,7 +18,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -29,154 +28,107 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// A fakeKubernetes is an API server for one namespace. It implements merge patches, preconditions
-// and generations, and nothing else.
-type fakeKubernetes struct {
-	mu       sync.Mutex
-	objects  map[string]kubeFields // by "secrets/web"
-	revision int
-	writes   []string       // the objects that requests have changed
-	faults   map[string]int // the status of requests such as "PATCH secrets/web"
-	tokens   []string       // of the requests
-	admit    func()         // if set, runs after each write, as a mutating webhook
-}
-
-func newFakeKubernetes() *fakeKubernetes {
-	return &fakeKubernetes{objects: map[string]kubeFields{}, faults: map[string]int{}}
-}
-
-func (k *fakeKubernetes) RoundTrip(r *http.Request) (*http.Response, error) {
-	w := httptest.NewRecorder()
-	k.ServeHTTP(w, r)
-	return w.Result(), nil
-}
-
-func (k *fakeKubernetes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	_, path, _ := strings.Cut(r.URL.Path, "/namespaces/shop/")
-	k.tokens = append(k.tokens, r.Header.Get("Authorization"))
-	var body kubeFields
-	json.NewDecoder(r.Body).Decode(&body)
-	metadata, _ := body["metadata"].(kubeFields)
-	fault := k.faults[r.Method+" "+path]
-	if r.Method == "POST" {
-		path += "/" + metadata["name"].(string)
-	}
-	old := k.objects[path]
-
-	switch {
-	case fault != 0:
-		http.Error(w, `{"message": "private details"}`, fault)
-	case !strings.Contains(path, "/"):
-		var items []kubeFields
-		for _, name := range slices.Sorted(maps.Keys(k.objects)) {
-			if strings.HasPrefix(name, path+"/") {
-				items = append(items, k.objects[name])
-			}
-		}
-		json.NewEncoder(w).Encode(kubeFields{"items": items})
-	case old == nil && r.Method != "POST":
-		http.NotFound(w, r)
-	case r.Method == "GET":
-		json.NewEncoder(w).Encode(old)
-	case old != nil && metadata["resourceVersion"] != old["metadata"].(kubeFields)["resourceVersion"]:
-		w.WriteHeader(http.StatusConflict)
-	default:
-		k.writes = append(k.writes, path)
-		if k.merge(path, body); k.admit != nil {
-			k.admit()
-		}
-		json.NewEncoder(w).Encode(k.objects[path])
-	}
-}
-
-// merge applies a merge patch to an object, and creates it if necessary.
-func (k *fakeKubernetes) merge(path string, patch kubeFields) {
-	k.revision++
-	if k.objects[path] == nil {
-		k.objects[path] = kubeFields{"metadata": kubeFields{"name": filepath.Base(path), "uid": fmt.Sprint("uid-", k.revision)}}
-	}
-	var apply func(to, from kubeFields)
-	apply = func(to, from kubeFields) {
-		for name, value := range from {
-			if fields, isObject := value.(kubeFields); isObject {
-				if to[name] == nil {
-					to[name] = kubeFields{}
-				}
-				apply(to[name].(kubeFields), fields)
-			} else if to[name] = value; value == nil {
-				delete(to, name)
-			}
-		}
-	}
-	apply(k.objects[path], patch)
-	metadata := k.objects[path]["metadata"].(kubeFields)
-	metadata["resourceVersion"] = fmt.Sprint(k.revision)
-	if patch["spec"] != nil {
-		metadata["generation"] = k.revision
-	}
-}
-
-// A syncWorld is a syncer, its settings and a fake cluster, in a bubble with fake time.
+// A syncWorld is a syncer, its settings and a simulated cluster, in a bubble with fake time. Its
+// methods concern the first object.
 type syncWorld struct {
-	*syncer
+	*syncedObject
+	*fakeCluster
 	t        *testing.T
-	api      *fakeKubernetes
+	sync     *syncer
+	nextPass time.Time
 	revision int
 	log      []string
+	checked  func() // if set, runs after each pass
 }
 
-// syncTest runs test in a world where sync is about to start with an argument.
-func syncTest(t *testing.T, arg string, test func(w *syncWorld)) {
+// syncTest runs test in a world where sync is about to start with arguments, which semicolons
+// separate. Every layer has A=1.
+func syncTest(t *testing.T, args string, test func(w *syncWorld)) {
 	tokenFile := filepath.Join(t.TempDir(), "token")
 	writeFile(t, tokenFile, "first")
 	synctest.Test(t, func(t *testing.T) {
-		spec, err := parseSyncSpec(arg, probationPeriod)
-		if err != nil {
-			t.Fatal(err)
-		}
-		w := &syncWorld{t: t, api: newFakeKubernetes()}
-		w.syncer = newSyncer(spec, &kubeClient{http: &http.Client{Transport: w.api}, tokenFile: tokenFile, namespace: "shop", account: "sync"})
-		for i := range spec.refs {
-			w.latest = append(w.latest, w.newLayer(i, "A=1"))
+		w := &syncWorld{t: t, fakeCluster: newFakeCluster()}
+		w.sync = newSyncer(&kubeClient{http: &http.Client{Transport: w.api}, tokenFile: tokenFile, namespace: "shop", account: "sync"}, nil)
+		for arg := range strings.SplitSeq(args, ";") {
+			spec, err := parseSyncSpec(arg, probationPeriod)
+			if err != nil {
+				t.Fatal(err)
+			}
+			o := newSyncedObject(spec)
+			for i := range spec.refs {
+				o.latest = append(o.latest, w.newLayer(o, i, "A=1"))
+			}
+			w.sync.objects = append(w.sync.objects, o)
 		}
 		w.restart()
+		defer func() {
+			if t.Failed() {
+				t.Logf("the log of sync:\n%s", strings.Join(w.log, "\n"))
+			}
+		}()
 		test(w)
 	})
 }
 
 // restart replaces the syncer, as if the process had restarted.
 func (w *syncWorld) restart() {
-	latest := w.latest
-	w.syncer = newSyncer(w.syncSpec, w.kube)
-	w.latest = latest
-	w.warn = func(format string, args ...any) { w.log = append(w.log, fmt.Sprintf(format, args...)) }
+	old := w.sync
+	w.sync = newSyncer(old.kube, func(format string, args ...any) {
+		w.log = append(w.log, time.Now().Format("04:05 ")+fmt.Sprintf(format, args...))
+	})
+	for _, o := range old.objects {
+		next := newSyncedObject(o.syncSpec)
+		next.latest = o.latest
+		w.sync.objects = append(w.sync.objects, next)
+	}
+	w.syncedObject, w.nextPass = w.sync.objects[0], time.Now()
 }
 
-func (w *syncWorld) newLayer(index int, settings ...string) layer {
+func (w *syncWorld) newLayer(o *syncedObject, index int, settings ...string) layer {
 	w.revision++
 	l := layer{Entries: map[string]typedValue{}, ETag: fmt.Sprintf(`"%d"`, w.revision)}
 	for _, setting := range settings {
 		key, value, _ := strings.Cut(setting, "=")
 		l.Entries[key] = typedValue{value, "string"}
 	}
-	client := apiClient{delivery: w.delivery, limits: w.limits}
-	return client.prepareLayer(w.refs[index], l).decrypt()
+	client := apiClient{delivery: o.delivery, limits: o.limits}
+	return client.prepareLayer(o.refs[index], l).decrypt()
 }
 
-// set replaces the settings of the last layer, and makes a pass.
-func (w *syncWorld) set(settings ...string) {
-	w.receive(len(w.refs)-1, w.newLayer(len(w.refs)-1, settings...))
+// set replaces the settings of the last layer, and makes a pass after the quiet period.
+func (w *syncWorld) set(settings ...string) { w.setOf(w.syncedObject, settings...) }
+
+func (w *syncWorld) setOf(o *syncedObject, settings ...string) {
+	o.receive(len(o.refs)-1, w.newLayer(o, len(o.refs)-1, settings...))
+	w.tick()
 	w.pass()
 }
 
-func (w *syncWorld) pass() time.Duration { return w.step(w.t.Context()) }
+func (w *syncWorld) pass() time.Duration {
+	pause := w.sync.pass(w.t.Context())
+	if w.nextPass = time.Now().Add(pause); w.checked != nil {
+		w.checked()
+	}
+	return pause
+}
 
-// after lets time go by, and makes a pass.
-func (w *syncWorld) after(d time.Duration) {
-	time.Sleep(d)
-	w.pass()
+// run lets the cluster and sync run for some time.
+func (w *syncWorld) run(d time.Duration) {
+	for range d / time.Second {
+		if w.tick(); !time.Now().Before(w.nextPass) {
+			w.pass()
+		}
+	}
+}
+
+// until runs until a condition holds.
+func (w *syncWorld) until(what string, holds func() bool) {
+	w.t.Helper()
+	for deadline := time.Now().Add(15 * time.Minute); !holds(); w.run(time.Second) {
+		if time.Now().After(deadline) {
+			w.t.Fatalf("never got %s; the state is %s, and the pods have %q", what, w.state(), w.values(""))
+		}
+	}
 }
 
 // put merges YAML into an object.
@@ -209,71 +161,84 @@ func (w *syncWorld) inTemplate(path string) string {
 	return w.field(path, "spec", "template", "metadata", "annotations", w.versionAnnotation())
 }
 
-// addWorkload adds a healthy workload with two replicas that uses secret/web.
-func (w *syncWorld) addWorkload(path string) {
-	w.put(path, `spec: {replicas: 2, template: {spec: {containers: [{envFrom: [{secretRef: {name: web}}]}]}}}`)
-	w.setCounts(path, 2, 2)
-}
-
-// setCounts plays the controller of any kind of workload.
-func (w *syncWorld) setCounts(path string, updated, available int) {
-	w.put(path, `status: {observedGeneration: %s, replicas: 2, desiredNumberScheduled: 2,
-		updatedReplicas: %[2]d, updatedNumberScheduled: %[2]d, availableReplicas: %[3]d, numberAvailable: %[3]d}`,
-		w.field(path, "metadata", "generation"), updated, available)
-}
-
-// setPod gives a workload one pod with its current template, whose container has a status.
-func (w *syncWorld) setPod(path, status string) {
-	kind, name, _ := strings.Cut(path, "s/")
-	owner := fmt.Sprintf("kind: %s, name: %s", kind, name)
-	if kind == kubeDeployment {
-		owner = "kind: ReplicaSet, name: " + name + "-5d4"
-	}
-	w.put("pods/"+name+"-1", `{metadata: {labels: {pod-template-hash: 5d4}, annotations: {%q: %q}, ownerReferences: [{%s, controller: true}]},
-		status: {containerStatuses: [{name: app, %s}]}}`, w.versionAnnotation(), w.inTemplate(path), owner, status)
-}
-
+// The workloads of most tests.
 const (
-	crashedContainer = `restartCount: 2, lastState: {terminated: {exitCode: 3, message: private details}}`
-	hungContainer    = `state: {running: {startedAt: "2000-01-01T00:00:00Z"}}` // when a bubble's time begins
+	webPath    = "deployments/web"
+	workerPath = "deployments/worker"
+	dbPath     = "statefulsets/db"
 )
 
-// finish completes the rollouts of some workloads, and waits for -healthy.
-func (w *syncWorld) finish(paths ...string) {
-	for _, path := range paths {
-		w.setCounts(path, 2, 2)
-		w.setPod(path, "ready: true")
-	}
-	w.pass()
-	w.after(w.healthy)
+// addWorkload adds a workload with two replicas that uses all objects.
+func (w *syncWorld) addWorkload(path string) {
+	w.put(path, `spec: {replicas: 2, progressDeadlineSeconds: 60}`)
+	w.setImage(path, "app")
 }
 
-// deploy starts sync, and then adds workloads that are up to date.
+func (w *syncWorld) setImage(path, image string) {
+	sources := "{secretRef: {name: web}}"
+	if len(w.sync.objects) > 1 {
+		sources += ", {configMapRef: {name: web}}"
+	}
+	w.put(path, `spec: {template: {spec: {containers: [{name: app, image: %s, envFrom: [%s]}]}}}`, image, sources)
+}
+
+// replace removes what sync has added to a workload, as "kubectl replace" does.
+func (w *syncWorld) replace(path string) {
+	w.put(path, `{metadata: {annotations: null}, spec: {template: {metadata: null}}}`)
+}
+
+// deploy starts sync, and then adds workloads and waits for their pods.
 func (w *syncWorld) deploy(paths ...string) {
 	w.t.Helper()
 	w.pass()
 	for _, path := range paths {
 		w.addWorkload(path)
 	}
-	w.pass()
+	w.settle()
 	w.wantState("running")
+}
+
+// settle lets a change by someone else take effect, and forgets the writes so far.
+func (w *syncWorld) settle() {
+	w.run(20 * time.Second)
 	w.api.writes = nil
 }
 
-// wantState checks the last layer's report against a pattern for "STATE" or "failed: REASON".
+func (w *syncWorld) report() programReport { return w.statusReports()[len(w.refs)-1] }
+func (w *syncWorld) state() string         { return w.report().describeState() }
+
+// wantState checks the last layer's report against a pattern for "STATE" or "STATE: REASON".
 func (w *syncWorld) wantState(pattern string) programReport {
 	w.t.Helper()
-	report := w.statusReports()[len(w.refs)-1]
-	if got := report.describeState(); !regexp.MustCompile("^"+pattern).MatchString(got) || strings.Contains(got, "private details") {
-		w.t.Fatalf("got the state %q, want %q; log: %q", got, pattern, w.log)
+	if got := w.state(); !regexp.MustCompile("^"+pattern).MatchString(got) || strings.Contains(got, "private details") {
+		w.t.Fatalf("got the state %q, want %q", got, pattern)
+	}
+	return w.report()
+}
+
+// wantOutcome checks the first state after "starting", which is what -wait reports.
+func (w *syncWorld) wantOutcome(pattern string) programReport {
+	w.t.Helper()
+	w.until("an outcome", func() bool { return w.state() != stateStarting })
+	report := w.wantState(pattern)
+	if report.State == stateFailed && report.Revision >= report.Seen {
+		w.t.Errorf("-wait would take %+v as a success", report)
 	}
 	return report
 }
 
 func (w *syncWorld) wantData(want kubeData) {
 	w.t.Helper()
-	if o, err := w.kube.getObject(w.t.Context(), w.object); err != nil || !maps.Equal(o.data, want) {
-		w.t.Fatalf("got the data %q, %v; want %q; log: %q", o.data, err, want, w.log)
+	if got := w.api.data(w.object); !maps.Equal(got, want) {
+		w.t.Fatalf("got the data %q, want %q", got, want)
+	}
+}
+
+// wantValues checks the value of A in each running container of a workload.
+func (w *syncWorld) wantValues(path, want string) {
+	w.t.Helper()
+	if got := w.values(path); got != want {
+		w.t.Fatalf("the containers of %s have %q, want %q", path, got, want)
 	}
 }
 
@@ -284,6 +249,25 @@ func (w *syncWorld) wantWrites(want ...string) {
 		w.t.Fatalf("got writes to %q, want %q", w.api.writes, want)
 	}
 	w.api.writes = nil
+}
+
+// wantLogged checks how many lines of the log contain a phrase.
+func (w *syncWorld) wantLogged(phrase string, want int) {
+	w.t.Helper()
+	if got := strings.Count(strings.Join(w.log, "\n"), phrase); got != want {
+		w.t.Fatalf("%q is in the log %d times, want %d", phrase, got, want)
+	}
+}
+
+// keepsPods returns a function that checks that no pod has been replaced since.
+func (w *syncWorld) keepsPods(path string) func() {
+	before := w.uids(path)
+	return func() {
+		w.t.Helper()
+		if after := w.uids(path); !slices.Equal(before, after) {
+			w.t.Fatalf("the pods of %s were %q, and are %q", path, before, after)
+		}
+	}
 }
 
 func TestSyncData(t *testing.T) {
@@ -360,10 +344,11 @@ func TestSyncInvalidSettings(t *testing.T) {
 
 	syncTest(t, "secret/web common,shop", func(w *syncWorld) {
 		w.deploy("deployments/web")
-		deleted := w.newLayer(1)
+		deleted := w.newLayer(w.syncedObject, 1)
 		deleted.ETag = ""
 		w.receive(1, deleted)
 		w.wantState("starting") // the next change may be its repair
+		w.tick()
 		w.pass()
 		w.wantState("failed: .*shop has been deleted")
 		w.wantWrites()
@@ -376,7 +361,7 @@ func TestSyncInvalidSettings(t *testing.T) {
 
 func TestSyncRollout(t *testing.T) {
 	t.Parallel()
-	for _, path := range []string{"deployments/web", "statefulsets/web", "daemonsets/web"} {
+	for _, path := range []string{webPath, dbPath, "daemonsets/web"} {
 		t.Run(path, func(t *testing.T) {
 			syncTest(t, "secret/web shop", func(w *syncWorld) {
 				w.deploy(path)
@@ -384,44 +369,31 @@ func TestSyncRollout(t *testing.T) {
 					t.Fatalf("a new workload must get a version without a restart: %v", w.api.objects[path])
 				}
 
-				w.set("B=2")
-				w.wantData(kubeData{"B": "2"})
+				w.set("A=2")
+				w.wantData(kubeData{"A": "2"})
 				w.wantWrites("secrets/web", path)
 				version := w.inTemplate(path)
 				if got := w.recorded(path); version == "" || got != version+" rolling" {
 					t.Fatalf("got the annotations %q and %q", got, version)
 				}
-				for _, progress := range []func(){
-					func() {}, // the status is that of the old template
-					func() { w.setCounts(path, 1, 2) },
-					func() { w.setCounts(path, 2, 1) },
-				} {
-					progress()
-					if pause := w.pass(); pause != time.Second {
-						t.Errorf("got a pause of %v during a rollout", pause)
-					}
-					w.after(time.Minute)
-					w.wantState("starting")
+				if pause := w.pass(); pause != time.Second {
+					t.Errorf("got a pause of %v during a rollout", pause)
 				}
-
-				w.setCounts(path, 2, 2)
-				w.pass()
-				w.setPod(path, "ready: true, restartCount: 1") // begins -healthy again
-				w.after(9 * time.Second)
-				w.after(9 * time.Second)
+				w.until("new pods", func() bool { return w.values(path) == "2 2" })
+				w.run(5 * time.Second)
+				w.podsOf(path)[0].container.crash() // begins -healthy again
+				w.run(12 * time.Second)
 				w.wantState("starting")
-				w.after(time.Second)
-				if report := w.wantState("running"); report.Revision != 2 || w.recorded(path) != version {
+				if report := w.wantOutcome("running"); report.Revision != 2 || w.recorded(path) != version {
 					t.Fatalf("got %+v and the annotation %q", report, w.recorded(path))
 				}
 				w.wantWrites(path)
 
 				// None of these restarts anything.
-				w.set("B=2", "AGE_RECIPIENTS=age1")
+				w.set("A=2", "AGE_RECIPIENTS=age1")
 				if report := w.wantState("running"); report.Revision != 3 {
 					t.Errorf("got the revision %d after a change without effect, want 3", report.Revision)
 				}
-				w.put(path, "spec: {template: {metadata: null}}")
 				w.restart()
 				if pause := w.pass(); pause != 10*time.Second {
 					t.Errorf("got a pause of %v when idle", pause)
@@ -433,177 +405,633 @@ func TestSyncRollout(t *testing.T) {
 	}
 }
 
-func TestSyncFailedRollout(t *testing.T) {
+// syncScenarios runs each scenario with secret/web, and with configmap/web too if its name says so.
+func syncScenarios(t *testing.T, scenarios map[string]func(w *syncWorld)) {
 	t.Parallel()
-	const web, worker = "deployments/web", "deployments/worker"
-	for _, tc := range []struct {
-		container string
-		wait      time.Duration
-		state     string
-	}{
-		{crashedContainer, 0, "failed: deployment/web, container app: exit status 3$"},
-		{`state: {waiting: {reason: CreateContainerConfigError, message: private details}}`, 0, "failed: .*CreateContainerConfigError$"},
-		{hungContainer, 10 * time.Minute, "failed: .*not ready after 10m"},
-		{hungContainer, 9 * time.Minute, "starting"},
-		{`restartCount: 1, lastState: {terminated: {exitCode: 3}}`, 0, "starting"},
-		{`ready: true, ` + crashedContainer, 0, "starting"},
-		{`state: {waiting: {reason: ImagePullBackOff}}`, time.Hour, "starting"},
-	} {
-		t.Run(tc.state, func(t *testing.T) {
-			syncTest(t, "secret/web shop", func(w *syncWorld) {
-				w.deploy(web, worker)
-				good := w.recorded(web)
-				w.set("A=bad")
-				w.finish(worker)
-				w.setPod(web, tc.container)
-				w.after(tc.wait)
-				report := w.wantState(tc.state)
-				if report.State != stateFailed {
-					w.wantData(kubeData{"A": "bad"})
-					return
-				}
-				w.wantData(kubeData{"A": "1"})
-				// web returns to its old pods, which have no version. Those of worker are gone.
-				if report.Revision != 1 || report.Seen != 2 || w.inTemplate(web) != "" || w.inTemplate(worker) != good {
-					t.Fatalf("got %+v, and the versions %q and %q; the good one is %s", report, w.inTemplate(web), w.inTemplate(worker), good)
-				}
+	for name, play := range scenarios {
+		args := "secret/web shop"
+		if strings.HasPrefix(name, "two objects") {
+			args += ";configmap/web -allow flags=* flags"
+		}
+		t.Run(name, func(t *testing.T) { syncTest(t, args, play) })
+	}
+}
 
-				// The failure lasts until the next change of the data.
-				w.finish(web, worker)
-				w.api.writes = nil
-				w.set("A=bad", "AGE_RECIPIENTS=age1")
-				if report := w.wantState(tc.state); report.Revision != 1 {
-					t.Errorf("got the revision %d, want the last good one", report.Revision)
+const chartData = `{metadata: {annotations: {confman/owner: sync}}, data: {A: Y2hhbmdlbWU=}}` // changeme
+
+// TestSyncStalePods checks that an object is running only if its pods have the data.
+func TestSyncStalePods(t *testing.T) {
+	syncScenarios(t, map[string]func(w *syncWorld){
+		"replaced in mid-rollout": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=2")
+			w.run(time.Second)
+			w.replace(webPath)
+			w.wantOutcome("running")
+			w.wantValues(webPath, "2 2")
+			w.wantLogged("restarting", 2)
+		},
+		"replaced again and again": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.checked = func() {
+				if w.inTemplate(webPath) != "" {
+					w.replace(webPath)
+				}
+			}
+			w.set("A=2")
+			w.wantOutcome("failed: .*kubectl -n shop rollout restart deployment/web$")
+			w.run(time.Minute)
+			w.wantLogged("restarting", 2)
+			w.put(webPath, "spec: {template: {metadata: {annotations: {restartedAt: now}}}}")
+			w.until("running", func() bool { return w.state() == stateRunning })
+			w.wantValues(webPath, "2 2")
+		},
+		"reset by Helm": func(w *syncWorld) {
+			w.deploy(webPath, workerPath)
+			defer w.keepsPods(workerPath)()
+			for i := range 2 { // each period gets its restart
+				w.pass()
+				w.put("secrets/web", chartData)
+				w.setImage(webPath, fmt.Sprint("app", i))
+				w.run(10 * time.Second)
+				w.wantData(kubeData{"A": "1"})
+				w.wantState("starting")
+				w.wantOutcome("running")
+				w.wantValues(webPath, "1 1")
+				w.wantLogged("restarting", i+1)
+			}
+		},
+		"overwritten forever": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.checked = func() { w.put("secrets/web", chartData) }
+			w.set("A=2")
+			w.run(5 * time.Minute)
+			w.wantState("failed: .*other data")
+			w.wantLogged("restarting", 1+maxCorrections)
+		},
+		"scaled up during a bad rollout": func(w *syncWorld) {
+			for _, bad := range []string{"wrong", "hang"} {
+				w.deploy(webPath)
+				w.put(webPath, "spec: {replicas: 4}")
+				w.settle()
+				w.set("A=" + bad)
+				w.run(time.Second)
+				w.put(webPath, "spec: {replicas: 8}")
+				w.run(2 * time.Second)
+				w.set("A=1")
+				w.wantOutcome("running")
+				w.wantValues(webPath, "1 1 1 1 1 1 1 1")
+			}
+		},
+		"scaled up with pods that heal": func(w *syncWorld) {
+			w.deploy(webPath)
+			old := w.uids(webPath)
+			w.set("A=crash")
+			w.run(time.Second)
+			w.put(webPath, "spec: {replicas: 4}")
+			w.wantOutcome("failed")
+			w.run(time.Minute)
+			if w.wantValues(webPath, "1 1 1 1"); !slices.Equal(w.uids(webPath)[:2], old) {
+				w.t.Error("pods with the current data were replaced")
+			}
+		},
+		"an old container restarts during a bad rollout": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=hang")
+			w.run(5 * time.Second)
+			w.podsOf(webPath)[0].container.crash()
+			w.run(5 * time.Second)
+			w.wantValues(webPath, "hang 1 hang")
+			w.set("A=1")
+			w.wantOutcome("running")
+			w.wantValues(webPath, "1 1")
+		},
+		"paused before sync saw it": func(w *syncWorld) {
+			w.deploy(webPath)
+			for i, restart := range []func(){func() {}, w.restart} {
+				w.put(webPath, "{metadata: {annotations: null}, spec: {paused: true}}")
+				w.restart()
+				w.set(fmt.Sprint("A=", i+2))
+				restart()
+				w.run(time.Minute)
+				w.wantState("next-start: deployment/web has pods with earlier data")
+				w.put(webPath, "spec: {paused: false}")
+				w.run(10 * time.Second)
+				w.wantOutcome("running")
+				w.wantValues(webPath, fmt.Sprint(i+2, i+2))
+			}
+		},
+		"rollout undo": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=2")
+			w.wantOutcome("running")
+			earlier := w.inTemplate(webPath)
+			w.set("A=3")
+			w.wantOutcome("running")
+			w.put(webPath, `{metadata: {annotations: {%[1]s: %[2]q}}, spec: {template: {metadata: {annotations: {%[1]s: %[2]q}}}}}`, w.versionAnnotation(), earlier)
+			w.settle()
+			w.wantState("running")
+			w.wantValues(webPath, "3 3")
+			w.restart()
+			w.settle()
+			w.wantLogged("restarting", 2)
+
+			// The template already has the version of this data, but the pods do not.
+			w.set("A=2")
+			w.wantOutcome("running")
+			w.wantValues(webPath, "2 2")
+			w.wantLogged("restarting", 3)
+		},
+		"rolled back at any moment": func(w *syncWorld) {
+			w.deploy(webPath)
+			defer w.keepsPods(webPath)()
+			for delay := range 6 {
+				for _, bad := range []string{"hang", "crash", "pull", "pending"} {
+					w.set("A=" + bad)
+					w.run(time.Duration(delay) * time.Second)
 				}
 				w.set("A=1")
-				w.wantState("running")
-				w.wantWrites()
+				w.wantOutcome("running")
+			}
+		},
+		"a deleted pod lingers": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.linger = 25 * time.Second
+			w.set("A=2")
+			w.wantOutcome("running")
+			w.wantValues(webPath, "2 2")
+
+			w.linger = time.Hour // its node is down
+			w.set("A=3")
+			w.wantOutcome("running")
+			w.wantValues(webPath, "2 2 3 3")
+		},
+		"edited and deleted": func(w *syncWorld) {
+			w.deploy(webPath)
+			defer w.keepsPods(webPath)()
+			w.put("secrets/web", `data: {A: eA==, B: eA==}`)
+			w.pass()
+			w.wantData(kubeData{"A": "1"})
+			delete(w.api.objects, "secrets/web")
+			w.settle()
+			w.wantData(kubeData{"A": "1"})
+			w.restart()
+			w.settle()
+			w.wantState("running")
+		},
+		"two objects change at once": func(w *syncWorld) {
+			w.deploy(webPath)
+			flags := w.sync.objects[1]
+			flags.receive(0, w.newLayer(flags, 0, "B=2"))
+			w.set("A=2")
+			w.wantWrites("secrets/web", "configmaps/web", webPath)
+			w.wantOutcome("running")
+		},
+	})
+}
+
+// TestSyncNextStart checks the users that sync cannot restart, alone and beside one that it can.
+func TestSyncNextStart(t *testing.T) {
+	t.Parallel()
+	const barePod = `{metadata: {labels: {pod-template-hash: 5d4}, ownerReferences: [{kind: ReplicaSet, name: rollout-5d4, controller: true}]},
+		spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}]}]},
+		status: {containerStatuses: [{name: app, ready: true, state: {running: {}}}]}}`
+	for _, tc := range []struct{ path, patch string }{
+		{workerPath, `spec: {paused: true}`},
+		{workerPath, `spec: {replicas: 0}`},
+		{dbPath, `spec: {updateStrategy: {type: OnDelete}}`},
+		{dbPath, `spec: {updateStrategy: {rollingUpdate: {partition: 2}}}`},
+		{dbPath, `metadata: {ownerReferences: [{kind: Cluster, name: db, controller: true}]}`},
+		{"pods/rollout-5d4-x", barePod},
+	} {
+		t.Run(truncate(tc.patch, 50), func(t *testing.T) {
+			syncTest(t, "secret/web shop", func(w *syncWorld) {
+				if w.deploy(); tc.patch != barePod {
+					w.deploy(tc.path)
+				}
+				w.put(tc.path, "%s", tc.patch)
+				w.settle()
+				defer w.keepsPods(tc.path)()
+				w.set("A=2")
+				w.wantOutcome("next-start: .*(worker|db|rollout)")
+
+				w.addWorkload(webPath)
+				w.settle()
+				w.set("A=3")
+				w.wantOutcome("next-start")
+				w.wantValues(webPath, "3 3")
+				w.set("A=crash")
+				w.wantOutcome("failed")
+				if strings.Contains(tc.patch, "Cluster") && slices.Contains(w.api.writes, tc.path) {
+					t.Error("an operator's workload was changed")
+				}
 			})
+		})
+	}
+
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.deploy(dbPath)
+		w.put(dbPath, `spec: {updateStrategy: {rollingUpdate: {partition: 1}}}`)
+		w.set("A=2")
+		w.wantOutcome("next-start")
+		w.wantValues(dbPath, "1 2")
+		w.restart()
+		w.settle()
+		w.wantState("next-start")
+		w.put(dbPath, `spec: {updateStrategy: null}`)
+		w.put("pods/job", "%s", barePod) // has the current data
+		w.settle()
+		w.wantState("running")
+		w.put("pods/job", "status: {phase: Succeeded}")
+		w.set("A=3")
+		w.wantOutcome("running")
+	})
+	syncTest(t, "secret/web -no-restart shop", func(w *syncWorld) {
+		w.addWorkload(webPath)
+		w.api.faults["GET pods"] = http.StatusForbidden
+		w.pass()
+		w.set("A=2")
+		w.wantState("next-start$")
+		w.wantWrites("secrets/web", "secrets/web")
+	})
+}
+
+const webCrashed = "failed: deployment/web, container app: exit status 3$"
+
+func TestSyncFailedRollout(t *testing.T) {
+	t.Parallel()
+	for value, state := range map[string]string{"crash": webCrashed, "hang": "failed: .*not ready after 1m0s$"} {
+		syncTest(t, "secret/web shop", func(w *syncWorld) {
+			w.deploy(webPath, workerPath)
+			w.setImage(workerPath, "tolerant")
+			w.settle()
+			defer w.keepsPods(webPath)()
+			w.set("A=" + value)
+			if report := w.wantOutcome(state); report.Revision != 1 || report.Seen != 2 {
+				t.Errorf("got %+v", report)
+			}
+			w.wantData(kubeData{"A": "1"})
+			w.settle()
+			w.wantValues(workerPath, "1 1")
+
+			// The failure lasts until the next change of the data.
+			w.settle()
+			w.set("A="+value, "AGE_RECIPIENTS=age1")
+			if report := w.wantState(state); report.Revision != 1 {
+				t.Errorf("got the revision %d, want the last good one", report.Revision)
+			}
+			w.set("A=1")
+			w.wantState("running")
+			w.wantWrites()
 		})
 	}
 }
 
 // TestSyncRestores checks when a failure restores earlier data, and which.
 func TestSyncRestores(t *testing.T) {
-	t.Parallel()
-	const web, worker = "deployments/web", "deployments/worker"
-	for name, tc := range map[string]struct {
-		before func(w *syncWorld) // leads up to A=bad
-		want   string
-	}{
-		"unhealthy before": {func(w *syncWorld) {
-			w.setCounts(web, 2, 0)
-			w.set("A=bad")
-		}, "bad"},
-		"one pod short": {func(w *syncWorld) {
-			w.setCounts(web, 2, 1)
-			w.put(web, `status: {conditions: [{type: Available, status: "True"}]}`)
-			w.set("A=bad")
-		}, "1"},
-		"two changes in one rollout": {func(w *syncWorld) {
-			w.set("A=2")
-			w.set("A=bad")
-		}, "1"},
-		"another workload never finishes": {func(w *syncWorld) {
-			w.set("A=2")
-			w.finish(web)
-			w.set("A=bad")
-		}, "2"},
-		"changed while sync was down": {func(w *syncWorld) {
-			w.restart()
-			w.set("A=bad")
-		}, "1"},
-		"restarted in mid-rollout": {func(w *syncWorld) {
-			w.set("A=bad")
-			w.restart()
-		}, "bad"},
-		"the restored data fails too": {func(w *syncWorld) {
-			w.set("A=bad")
-			w.finish(worker)
-			w.setPod(web, crashedContainer)
-			w.pass()
-			w.setPod(worker, crashedContainer)
-		}, "1"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			syncTest(t, "secret/web shop", func(w *syncWorld) {
-				w.deploy(web, worker)
-				tc.before(w)
-				w.setPod(web, crashedContainer)
-				for range 3 {
-					w.pass()
-					if report := w.wantState("failed: .*exit status 3"); report.Revision >= report.Seen {
-						t.Errorf("-wait would take %+v as a success", report)
-					}
-					w.wantData(kubeData{"A": tc.want})
-				}
-			})
-		})
+	restores := func(w *syncWorld, want string) {
+		w.t.Helper()
+		w.wantOutcome(webCrashed)
+		w.run(2 * time.Minute)
+		w.wantState("failed")
+		w.wantData(kubeData{"A": want})
 	}
-}
+	keeps := func(w *syncWorld, want string) {
+		w.t.Helper()
+		w.run(3 * time.Minute)
+		w.wantState("starting")
+		w.wantData(kubeData{"A": want})
+		w.wantLogged("restoring", 0)
+	}
+	// withPendingPod rotates A while a pod of web cannot be scheduled.
+	withPendingPod := func(w *syncWorld) {
+		w.deploy(webPath, workerPath)
+		w.put(webPath, "spec: {replicas: 4}")
+		w.settle()
+		w.capacity = 3
+		w.set("A=rotated")
+		w.run(30 * time.Second)
+	}
+	syncScenarios(t, map[string]func(w *syncWorld){
+		"both workloads fail": func(w *syncWorld) {
+			w.deploy(webPath, workerPath)
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"unhealthy before": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.put(webPath, "spec: {strategy: {type: Recreate}}")
+			w.setImage(webPath, "broken")
+			w.settle()
+			w.set("A=2")
+			restores(w, "2")
+			w.wantLogged("restoring", 0)
+		},
+		"a broken image is rolling out already": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.setImage(webPath, "broken")
+			w.settle()
+			w.set("A=2")
+			restores(w, "2")
+			w.wantLogged("restoring", 0)
+		},
+		"one pod crashes anyway": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.put(webPath, "spec: {replicas: 8}")
+			w.settle()
+			w.podsOf(webPath)[0].container.image = "broken"
+			w.podsOf(webPath)[0].container.crash()
+			w.settle()
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"two changes in one rollout": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=2")
+			w.run(8 * time.Second)
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"a pod stays pending after a good change": func(w *syncWorld) {
+			withPendingPod(w)
+			w.capacity = 0
+			w.setImage(workerPath, "tolerant")
+			w.set("A=crash")
+			restores(w, "rotated")
+		},
+		"changed while sync was down": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.restart()
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"sync restarts in mid-rollout": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=2")
+			w.wantOutcome("running")
+			defer w.keepsPods(webPath)()
+			w.set("A=crash")
+			w.run(2 * time.Second)
+			w.restart()
+			restores(w, "crash")
+			w.set("A=2")
+			w.wantOutcome("running")
+		},
+		"a container needs two restarts": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.outage = true
+			w.set("A=2")
+			w.run(8 * time.Second)
+			w.outage = false
+			if w.until("a third start", func() bool { return w.podsOf(webPath)[2].container.starts == 3 }); w.state() != stateStarting {
+				w.t.Fatal(w.state())
+			}
+			w.wantOutcome("running")
+		},
+		"another Secret is missing": func(w *syncWorld) {
+			w.put("secrets/other", "data: {B: eA==}")
+			w.deploy(webPath)
+			w.put(webPath, `spec: {template: {spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}, {secretRef: {name: other}}]}]}}}`)
+			w.settle()
+			delete(w.api.objects, "secrets/other")
+			w.set("A=2")
+			keeps(w, "2")
+			w.put("secrets/other", "data: {B: eA==}")
+			w.wantOutcome("running")
+		},
+		"an image cannot be pulled": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.set("A=pull")
+			keeps(w, "pull")
+			if pause := w.pass(); pause < 5*time.Second {
+				w.t.Errorf("got a pause of %v in a stuck rollout", pause)
+			}
+		},
+		"a broken image follows": func(w *syncWorld) {
+			withPendingPod(w)
+			defer w.keepsPods(workerPath)()
+			w.capacity = 0
+			w.setImage(webPath, "broken")
+			keeps(w, "rotated")
+			w.wantLogged("template has changed", 1)
+		},
+		"an outage follows the deadline": func(w *syncWorld) {
+			withPendingPod(w)
+			w.run(time.Minute)
+			w.outage = true
+			w.podsOf(webPath)[0].container.crash()
+			keeps(w, "rotated")
+			w.wantLogged("after the deadline", 1)
+		},
+		"a long rollout fails at its end": func(w *syncWorld) {
+			w.deploy(dbPath)
+			w.put(dbPath, "spec: {replicas: 6, progressDeadlineSeconds: 20}")
+			w.settle()
+			w.set("A=2")
+			w.run(25 * time.Second)
+			w.outage = true
+			w.wantOutcome("failed: statefulset/db")
+		},
+		"the previous data fails too": func(w *syncWorld) {
+			w.deploy(webPath)
+			w.put(webPath, "spec: {strategy: {type: Recreate}}")
+			w.outage = true
+			w.set("A=2")
+			restores(w, "2")
+			w.run(5 * time.Minute)
+			w.wantLogged("restoring", 1)
+			w.wantLogged("putting the latest data back", 1)
+			w.outage = false
+			w.until("running", func() bool { return w.state() == stateRunning })
+			w.wantValues(webPath, "2 2")
 
-// TestSyncIgnoresOtherPods checks that only the live, new pods of a workload can fail its rollout.
-func TestSyncIgnoresOtherPods(t *testing.T) {
-	t.Parallel()
-	for _, patch := range []string{
-		`metadata: {annotations: {secret.confman/web: older}}`,
-		`metadata: {ownerReferences: [{kind: ReplicaSet, name: web-canary-5d4, controller: true}]}`,
-		`metadata: {deletionTimestamp: "2000-01-01T00:00:00Z"}`,
-		`status: {phase: Failed}`,
-	} {
-		syncTest(t, "secret/web shop", func(w *syncWorld) {
-			w.deploy("deployments/web")
+			w.set("A=crash")
+			restores(w, "2")
+		},
+		"a workload that is always broken does not bring a bad change back": func(w *syncWorld) {
+			w.deploy(webPath, workerPath)
+			w.put(workerPath, "spec: {strategy: {type: Recreate}}")
+			w.setImage(workerPath, "broken")
+			w.settle()
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"two objects, of which the second breaks": func(w *syncWorld) {
+			flags := w.sync.objects[1]
+			w.setOf(flags, "B=1")
+			w.deploy(webPath)
+			w.put(webPath, "spec: {strategy: {type: Recreate}}")
 			w.set("A=2")
-			w.setPod("deployments/web", crashedContainer)
-			w.put("pods/web-1", "%s", patch)
-			w.pass()
-			w.wantState("starting")
-		})
-	}
+			w.run(3 * time.Second)
+			w.setOf(flags, "B=crash")
+			w.wantOutcome("running")
+			w.wantValues(webPath, "2 2")
+			w.syncedObject = flags
+			w.wantOutcome(webCrashed)
+			w.wantData(kubeData{"B": "1"})
+		},
+		"two objects, of which the first breaks": func(w *syncWorld) {
+			flags := w.sync.objects[1]
+			w.setOf(flags, "B=1")
+			w.deploy(webPath)
+			w.put(webPath, "spec: {strategy: {type: Recreate}}")
+			w.set("A=crash")
+			w.run(3 * time.Second)
+			w.setOf(flags, "B=2")
+			restores(w, "1")
+			w.wantValues(webPath, "1 1")
+		},
+		"two objects, of which one is foreign": func(w *syncWorld) {
+			w.put("configmaps/web", "data: {B: one}")
+			w.deploy(webPath)
+			w.put("configmaps/web", "data: {B: two}")
+			w.set("A=crash")
+			restores(w, "1")
+		},
+		"a StatefulSet heals itself": func(w *syncWorld) {
+			w.deploy(dbPath)
+			w.set("A=crash")
+			w.wantOutcome("failed: statefulset/db, container app")
+			w.set("A=1")
+			w.wantOutcome("running")
+			w.wantValues(dbPath, "1 1")
+		},
+	})
 }
 
 func TestSyncStuckStatefulSet(t *testing.T) {
 	t.Parallel()
-	const db, stuck = "statefulsets/db", "failed: .*kubectl -n shop delete pod db-1$"
-	for next, patience := range map[string]time.Duration{"A=1": probationPeriod, "A=3": defaultProgressDeadline} {
+	for next, patience := range map[string]time.Duration{"1": probationPeriod, "3": time.Minute} {
 		syncTest(t, "secret/web shop", func(w *syncWorld) {
-			w.deploy(db)
+			w.deploy(dbPath)
 			w.set("A=hang")
-			w.setPod(db, hungContainer)
-			w.set(next)
-			w.setCounts(db, 1, 1)
-			w.after(patience - time.Second)
+			w.run(8 * time.Second)
+			w.set("A=" + next)
+			w.run(patience - time.Second)
 			w.wantState("starting")
-			w.after(time.Second)
-			w.wantState(stuck)
-			w.finish(db)
-			w.wantState("running")
+			w.run(4 * time.Second)
+			w.wantState("failed: .*kubectl -n shop delete pod db-1$")
+			w.remove(w.podsOf(dbPath)[1])
+			w.until("running", func() bool { return w.state() == stateRunning })
+			w.wantValues(dbPath, next+" "+next)
 		})
 	}
 }
 
-func TestSyncLeavesAlone(t *testing.T) {
+// TestSyncRequiredKeys checks that a change cannot remove a key without which a pod cannot start.
+func TestSyncRequiredKeys(t *testing.T) {
 	t.Parallel()
-	for _, patch := range []string{
-		`spec: {paused: true}`,
-		`spec: {updateStrategy: {type: OnDelete}}`,
-		`metadata: {ownerReferences: [{kind: Cluster, name: db, controller: true}]}`,
+	for _, tc := range []struct {
+		kind, spec string
+		refused    bool
+	}{
+		{kubeSecret, `containers: [{env: [{valueFrom: {secretKeyRef: {name: web, key: A}}}]}]`, true},
+		{kubeSecret, `containers: [{env: [{valueFrom: {secretKeyRef: {name: web, key: A, optional: true}}}]}]`, false},
+		{kubeSecret, `containers: [{env: [{valueFrom: {secretKeyRef: {name: web, key: NEVER}}}]}]`, false},
+		{kubeSecret, `containers: [{env: [{valueFrom: {configMapKeyRef: {name: web, key: A}}}]}]`, false},
+		{kubeSecret, `volumes: [{secret: {secretName: web, items: [{key: A}]}}]`, true},
+		{kubeSecret, `volumes: [{secret: {secretName: web, items: [{key: A}], optional: true}}]`, false},
+		{kubeConfigMap, `initContainers: [{env: [{valueFrom: {configMapKeyRef: {name: web, key: A}}}]}]`, true},
+		{kubeConfigMap, `volumes: [{projected: {sources: [{configMap: {name: web, items: [{key: A}]}}]}}]`, true},
 	} {
+		for path, format := range map[string]string{webPath: "spec: {template: {spec: {%s}}}", "pods/job": "spec: {%s}"} {
+			for _, flag := range []string{"", "-no-restart"} {
+				syncTest(t, tc.kind+"/web shop "+flag, func(w *syncWorld) {
+					w.put(path, format, tc.spec)
+					w.pass() // a creation is never refused
+					if w.set("B=2"); !tc.refused {
+						w.wantData(kubeData{"B": "2"})
+						return
+					}
+					w.wantOutcome("failed: (deployment/web|pod/job) needs the key A")
+					w.wantData(kubeData{"A": "1"})
+
+					// Nor is a repair.
+					delete(w.api.objects, tc.kind+"s/web")
+					w.pass()
+					w.wantData(kubeData{"A": "1"})
+					w.restart()
+					w.pass()
+					w.wantOutcome("failed: .* needs the key A")
+					w.wantData(kubeData{"A": "1"})
+
+					delete(w.api.objects, path)
+					w.pass()
+					w.wantData(kubeData{"B": "2"})
+				})
+			}
+		}
+	}
+
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.put(webPath, `spec: {replicas: 1, template: {spec: {containers: [{name: app}], volumes: [{secret: {secretName: web, items: [{key: B}]}}]}}}`)
+		w.wantOutcome("failed: deployment/web needs the key B, which the settings lack")
+		w.set("A=1", "B=2")
+		w.wantOutcome("running")
+	})
+}
+
+// TestSyncRandomSchedules changes the settings and the cluster at random. Whenever sync reports
+// running, every container must have the latest value. In the end, a good value must roll out and
+// restarts must stop.
+func TestSyncRandomSchedules(t *testing.T) {
+	t.Parallel()
+	random := seededRand(t)
+	for range rounds(8, 500) {
 		syncTest(t, "secret/web shop", func(w *syncWorld) {
-			w.addWorkload("statefulsets/db")
-			w.put("statefulsets/db", "%s", patch)
-			w.pass()
-			w.wantState("next-start")
-			w.wantWrites("secrets/web")
-			w.deploy("deployments/web")
+			paths, latest := []string{webPath, workerPath, dbPath}[random.IntN(2):][:2], "1"
+			w.deploy(paths...)
+			w.checked = func() {
+				isOther := func(value string) bool { return value != latest }
+				if values := w.values(""); w.state() == stateRunning && slices.ContainsFunc(strings.Fields(values), isOther) {
+					t.Fatalf("%s is running, but the containers have %s", latest, values)
+				}
+			}
+			for range 12 {
+				path, value := paths[random.IntN(2)], []string{"1", "2", "3", "crash", "hang"}[random.IntN(5)]
+				set := func() { latest = value; w.set("A=" + value) }
+				withPod := func(f func(*fakePod)) {
+					if pods := w.podsOf(path); pods != nil {
+						f(pods[random.IntN(len(pods))])
+					}
+				}
+				actions := []func(){
+					set, set, set,
+					func() { w.replace(path) },
+					func() { w.put("secrets/web", chartData) },
+					func() { delete(w.api.objects, "secrets/web") },
+					func() { w.put(path, "spec: {replicas: %d}", random.IntN(5)) },
+					func() { w.put(workerPath, "spec: {paused: %v}", random.IntN(2) == 0) },
+					func() { w.setImage(path, "app"+value) },
+					func() { withPod(w.remove) },
+					func() { withPod(func(p *fakePod) { p.container.crash() }) },
+				}
+				action := random.IntN(len(actions))
+				w.sync.log.printf("(action %d with %s and %s; the containers have %s)", action, path, value, w.values(""))
+				actions[action]()
+				w.run(time.Second << random.IntN(6))
+			}
+
+			for _, path := range paths {
+				w.put(path, "spec: {paused: false, replicas: 2}")
+			}
+			latest = "good"
+			w.set("A=good")
+			w.until("running", func() bool {
+				if _, name, isStuck := strings.Cut(w.state(), "delete pod "); isStuck {
+					for _, p := range w.podsOf(dbPath) {
+						if p.name == name && !p.container.ready && p.container.env["A"] == "hang" {
+							w.remove(p)
+						}
+					}
+				}
+				return w.state() == stateRunning
+			})
+			w.api.writes = nil
+			w.run(30 * time.Second)
+			w.wantWrites()
 		})
 	}
-	syncTest(t, "secret/web -no-restart shop", func(w *syncWorld) {
-		w.addWorkload("deployments/web")
-		w.pass()
-		w.wantState("next-start")
-		w.wantWrites("secrets/web")
-	})
 }
 
 // TestSyncFindsWorkloads checks each way in which a pod can use an object.
@@ -635,73 +1063,120 @@ func TestSyncFindsWorkloads(t *testing.T) {
 
 func TestSyncOwnership(t *testing.T) {
 	t.Parallel()
-	const web = "deployments/web"
-	syncTest(t, "secret/web shop", func(w *syncWorld) {
-		w.addWorkload(web)
-		for _, owner := range []string{"null", "other"} {
-			w.put("secrets/web", `{metadata: {labels: {team: shop}, annotations: {confman/owner: %s}}, data: {OLD: eA==}}`, owner)
-			w.pass()
-			w.wantState("failed: .*kubectl -n shop annotate --overwrite secret/web confman/owner=sync$")
+	for metadata, manager := range map[string]string{
+		`annotations: {confman/owner: other}`:                                    "",
+		`annotations: {meta.helm.sh/release-name: shop}`:                         "Helm",
+		`ownerReferences: [{kind: ExternalSecret, name: web, controller: true}]`: "ExternalSecret web",
+	} {
+		syncTest(t, "secret/web shop", func(w *syncWorld) {
+			w.addWorkload(webPath)
+			w.put("secrets/web", `{metadata: {labels: {team: shop}, %s}, data: {OLD: eA==}}`, metadata)
+			w.run(20 * time.Second)
+			w.wantState("failed: .*" + manager + ".*kubectl -n shop annotate --overwrite secret/web confman/owner=sync$")
 			w.wantWrites()
-		}
-		w.put("secrets/web", `metadata: {annotations: {confman/owner: sync}}`)
-		w.pass()
-		w.finish(web)
-		w.wantState("running")
-		w.wantData(kubeData{"A": "1"})
-		if w.field("secrets/web", "metadata", "labels", "team") != "shop" {
-			t.Error("the label is gone")
-		}
 
-		// An edit is repaired without a restart. A deletion changes the key of the version.
-		w.api.writes = nil
-		w.put("secrets/web", `data: {A: eA==, B: eA==}`)
-		w.pass()
-		w.wantData(kubeData{"A": "1"})
-		w.wantWrites("secrets/web")
-		delete(w.api.objects, "secrets/web")
-		w.pass()
-		w.wantData(kubeData{"A": "1"})
-		w.wantWrites("secrets/web", web)
-	})
+			w.put("secrets/web", `metadata: {annotations: {confman/owner: sync}}`)
+			w.pass()
+			w.wantOutcome("running")
+			w.wantData(kubeData{"A": "1"})
+			w.wantValues(webPath, "1 1")
+			if w.field("secrets/web", "metadata", "labels", "team") != "shop" {
+				t.Error("the label is gone")
+			}
+			w.wantLogged(manager+" also manages", min(len(manager), 1))
+		})
+	}
 }
 
 func TestSyncAPIErrors(t *testing.T) {
 	t.Parallel()
-	const web, worker = "deployments/web", "deployments/worker"
 	for status, pauses := range map[int][]time.Duration{
 		401: {1, 2, 4, 8, 10, 10}, 409: {1, 2}, 429: {1, 2}, 503: {1, 2}, 403: {10, 10}, 413: {10, 10}, 422: {10, 10},
 	} {
-		for _, request := range []string{"GET secrets/web", "PATCH secrets/web", "GET daemonsets", "PATCH " + web} {
+		for _, request := range []string{"GET secrets/web", "PATCH secrets/web", "GET daemonsets", "PATCH " + webPath} {
 			syncTest(t, "secret/web shop", func(w *syncWorld) {
-				w.deploy(web, worker)
-				w.api.faults[request], w.log = status, nil
-				w.receive(0, w.newLayer(0, "A=2"))
+				w.deploy(webPath, workerPath)
+				w.put(webPath, "metadata: {annotations: null}") // as if sync had never seen it
+				w.api.faults[request] = status
+				w.receive(0, w.newLayer(w.syncedObject, 0, "A=2"))
+				w.tick()
 				for _, want := range pauses {
+					if request == "PATCH "+webPath { // the other workload is rolling out
+						want = 1
+					}
 					if got := w.pass(); got != want*time.Second {
 						t.Errorf("%d for %s: got a pause of %v, want %ds", status, request, got, want)
 					}
 				}
 				if pauses[0] == 10 {
-					w.wantState(fmt.Sprint("failed: .*", status))
+					w.wantOutcome(fmt.Sprint("failed: .*", status))
 				} else {
 					w.wantState("starting")
 				}
-				if n := strings.Count(strings.Join(w.log, "\n"), "private details"); n != 1 && status != 409 {
-					t.Errorf("%d for %s: want the details once in %q", status, request, w.log)
+				if status != http.StatusConflict {
+					w.wantLogged("private details", 1)
 				}
-				if request == "PATCH "+web && w.inTemplate(worker) == "" {
-					t.Errorf("%d for %s has blocked the other workload", status, request)
+				if request == "PATCH "+webPath {
+					w.settle()
+					w.wantValues(workerPath, "2 2")
 				}
 
 				clear(w.api.faults)
 				w.pass()
-				w.finish(web, worker)
-				w.wantState("running")
-				w.wantData(kubeData{"A": "2"})
+				w.wantOutcome("running")
+				w.wantValues("", "2 2 2 2")
 			})
 		}
 	}
+}
+
+// TestSyncRequests checks that objects share the lists, which have pages, and that Retry-After
+// delays the next request.
+func TestSyncRequests(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop;configmap/web shop", func(w *syncWorld) {
+		w.deploy(webPath)
+		w.api.tokens = nil
+		if w.pass(); len(w.api.tokens) != 6 {
+			t.Errorf("a pass took %d requests, want 4 lists and 2 objects", len(w.api.tokens))
+		}
+
+		for i := range 300 {
+			w.put(fmt.Sprint("deployments/a", i), "spec: {template: {spec: {}}}")
+		}
+		w.api.tokens = nil
+		w.receive(0, w.newLayer(w.syncedObject, 0, "A=2"))
+		time.Sleep(syncQuietPeriod)
+		if w.pass(); w.inTemplate(webPath) == "" || len(w.api.tokens) != 9 {
+			t.Errorf("got the mark %q after %d requests, want a second page and two writes", w.inTemplate(webPath), len(w.api.tokens))
+		}
+
+		w.api.faults["GET deployments"], w.api.retryAfter = http.StatusTooManyRequests, "42"
+		start := time.Now()
+		if w.pass(); time.Since(start) != 42*time.Second {
+			t.Errorf("the next request came after %v", time.Since(start))
+		}
+	})
+}
+
+// TestSyncLog checks that errors that alternate during an outage are logged once each.
+func TestSyncLog(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop;configmap/web shop", func(w *syncWorld) {
+		w.deploy()
+		w.log = nil
+		for i := range 100 {
+			w.api.faults["GET pods"] = []int{500, 503, 429}[i%3]
+			w.sync.log.problem("read tcp 10.0.0.1:%d->10.0.0.2:5000: connection reset", 40000+i)
+			w.run(10 * time.Second)
+		}
+		if len(w.log) != 4 {
+			t.Errorf("got %d lines, want 4", len(w.log))
+		}
+		time.Sleep(time.Hour)
+		w.pass()
+		w.wantLogged("500", 3) // the port, and both outages
+	})
 }
 
 // TestSyncQuietPeriod checks that a burst of changes leads to one write, a second after the last.
@@ -709,17 +1184,18 @@ func TestSyncQuietPeriod(t *testing.T) {
 	t.Parallel()
 	syncTest(t, "secret/web shop", func(w *syncWorld) {
 		w.deploy()
-		watcher := &layerWatcher{changes: make(chan layerChange)}
-		go w.follow(w.t.Context(), watcher)
+		w.watcher, w.sync.objects = &layerWatcher{changes: make(chan layerChange)}, nil
+		go w.sync.follow(w.t.Context())
+		go w.sync.forward(w.t.Context(), w.syncedObject)
 		wait := func(d time.Duration) { time.Sleep(d); synctest.Wait() }
-		wait(0)
+		wait(time.Second)
 		for i := range 15 { // longer than the idle poll
-			watcher.changes <- layerChange{0, w.newLayer(0, fmt.Sprint("B=", i)), make(chan struct{})}
+			w.watcher.changes <- layerChange{0, w.newLayer(w.syncedObject, 0, fmt.Sprint("B=", i)), make(chan struct{})}
 			wait(999 * time.Millisecond)
 			w.wantState("starting")
 			w.wantWrites()
 		}
-		wait(time.Millisecond)
+		wait(time.Millisecond + syncGatherDelay)
 		w.wantWrites("secrets/web")
 		w.wantData(kubeData{"B": "14"})
 	})
@@ -728,21 +1204,17 @@ func TestSyncQuietPeriod(t *testing.T) {
 // TestSyncWebhook checks that data that a webhook has changed fails the change, and restarts nothing.
 func TestSyncWebhook(t *testing.T) {
 	t.Parallel()
-	const web = "deployments/web"
 	syncTest(t, "secret/web shop", func(w *syncWorld) {
-		w.deploy(web)
-		w.api.admit = func() { w.put("secrets/web", "data: {INJECTED: eA==}") }
+		w.deploy(webPath)
+		w.api.admit = func(string) { w.put("secrets/web", "data: {INJECTED: eA==}") }
 		w.set("A=2")
 		w.pass()
-		if report := w.wantState("failed: an admission webhook"); report.Revision >= report.Seen {
-			t.Errorf("-wait would take %+v as a success", report)
-		}
+		w.wantOutcome("failed: an admission webhook")
 		w.wantWrites("secrets/web", "secrets/web")
 
 		w.api.admit = nil
 		w.pass()
-		w.finish(web)
-		w.wantState("running")
+		w.wantOutcome("running")
 		w.wantData(kubeData{"A": "2"})
 	})
 }
@@ -752,23 +1224,63 @@ func TestSyncWebhook(t *testing.T) {
 func TestSyncResumes(t *testing.T) {
 	t.Parallel()
 	syncTest(t, "secret/web shop", func(w *syncWorld) {
-		w.deploy()
-		w.addWorkload("deployments/web")
-		old, _ := w.kube.getObject(t.Context(), w.object)
-		w.receive(0, w.newLayer(0, "A=2"))
-		w.accept()
-		if _, err := w.write(t.Context(), old); err != nil {
-			t.Fatal(err)
+		w.deploy(webPath)
+		w.replace(webPath)
+		old := w.stored
+		w.api.admit = func(path string) {
+			if path == "secrets/web" {
+				w.api.faults["PATCH "+webPath] = http.StatusServiceUnavailable
+			}
 		}
+		w.set("A=2")
+		clear(w.api.faults)
 		w.restart()
-		w.pass()
-		w.wantState("starting")
+		w.wantOutcome("running")
+		w.wantValues(webPath, "2 2")
 
 		// The write had a precondition.
-		if _, err := w.kube.replaceData(t.Context(), w.object, old, kubeData{"A": "3"}); err == nil {
+		if _, err := w.sync.kube.replaceData(t.Context(), w.object, old, kubeData{"A": "3"}); err == nil {
 			t.Error("a write based on an old read succeeded")
 		}
 	})
+}
+
+// TestSyncVersion pins the annotations that earlier releases wrote. Any other version would restart
+// every workload after an upgrade.
+func TestSyncVersion(t *testing.T) {
+	t.Parallel()
+	o := kubeObject{metadata: kubeMetadata{UID: "uid"}, data: kubeData{"B": "2", "A": "1"}}
+	if got, want := o.version(), "9c5cbe23fb4a6ac4cfee260232b30962"; got != want {
+		t.Errorf("got the version %s, want %s", got, want)
+	}
+}
+
+// TestSyncRotatedCA checks that the client trusts a new ca.crt without a restart.
+func TestSyncRotatedCA(t *testing.T) {
+	server := httptest.NewUnstartedServer(newFakeKubernetes())
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	defer server.Close()
+	dir := t.TempDir()
+	oldCA, _ := writeCertificate(t, t.TempDir(), 1)
+	token := newFakeIssuer(t).sign(`{"sub": "system:serviceaccount:shop:sync"}`)
+	for name, content := range map[string]string{"ca.crt": text(t, oldCA), "namespace": "shop", "token": token} {
+		writeFile(t, filepath.Join(dir, name), content)
+	}
+	host, port, _ := net.SplitHostPort(server.Listener.Addr().String())
+	t.Setenv("KUBERNETES_SERVICE_HOST", host)
+	t.Setenv("KUBERNETES_SERVICE_PORT", port)
+	kube, err := newKubeClient(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := kube.listPods(t.Context()); err == nil || !strings.Contains(err.Error(), "certificate") {
+		t.Errorf("with another CA: got %v", err)
+	}
+	writeFile(t, filepath.Join(dir, "ca.crt"), encodeCertificates(server.Certificate()))
+	if _, _, err := kube.listPods(t.Context()); err != nil {
+		t.Error(err)
+	}
 }
 
 // TestSyncCommand runs the command against a real node and the fake API server.

@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -19,12 +20,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // serviceAccountDir is where the kubelet mounts a pod's token, ca.crt and namespace.
@@ -39,7 +42,7 @@ const (
 	kubeDaemonSet   = "daemonset"
 )
 
-// A kubeClient acts as a service account in its Kubernetes namespace. It is safe for concurrent use.
+// A kubeClient acts as a service account in its Kubernetes namespace. Only one goroutine may use it.
 type kubeClient struct {
 	http      *http.Client
 	url       string
@@ -47,6 +50,8 @@ type kubeClient struct {
 	namespace string
 	account   string // the name of the service account
 	identity  string // differs between accounts, namespaces and clusters
+
+	retryAt time.Time // from Retry-After; no request is sent earlier
 }
 
 // newKubeClient returns a client for the cluster that this process runs in.
@@ -58,7 +63,8 @@ func newKubeClient(dir string) (*kubeClient, error) {
 	k := &kubeClient{url: "https://" + net.JoinHostPort(host, port), tokenFile: filepath.Join(dir, "token")}
 	token, tokenErr := os.ReadFile(k.tokenFile)
 	namespace, namespaceErr := os.ReadFile(filepath.Join(dir, "namespace"))
-	certs, certErr := readCertificates(filepath.Join(dir, "ca.crt"))
+	caFile := filepath.Join(dir, "ca.crt")
+	certs, certErr := readCertificates(caFile)
 	if err := cmp.Or(tokenErr, namespaceErr, certErr); err != nil {
 		return nil, fmt.Errorf("cannot read the service account: %w; is automountServiceAccountToken off?", err)
 	}
@@ -69,13 +75,22 @@ func newKubeClient(dir string) (*kubeClient, error) {
 
 	k.identity = fmt.Sprintf("%s %s %x", k.namespace, k.account, certs[0].RawSubjectPublicKeyInfo)
 
-	roots := x509.NewCertPool()
-	for _, cert := range certs {
-		roots.AddCert(cert)
+	// The kubelet replaces the file when the CA is rotated, so each connection reads it.
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		certs, err := readCertificates(caFile)
+		if err != nil {
+			return nil, err
+		}
+		roots := x509.NewCertPool()
+		for _, cert := range certs {
+			roots.AddCert(cert)
+		}
+		dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: failoverTimeout}, Config: &tls.Config{RootCAs: roots}}
+		return dialer.DialContext(ctx, network, address)
 	}
 	k.http = &http.Client{
 		// This transport uses no proxy, and no HTTP/2, which would reuse a dead connection.
-		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 16},
+		Transport:     &http.Transport{DialTLSContext: dial},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       failoverTimeout,
 	}
@@ -124,22 +139,29 @@ func (e *kubeError) isConflict() bool { return e.status == http.StatusConflict }
 // kubeFields is the body of a write. In a merge patch, nil deletes a field.
 type kubeFields = map[string]any
 
-// do sends a request for a path below the namespace, and decodes the response into result.
-func (k *kubeClient) do(ctx context.Context, action, method, path string, body kubeFields, result any) error {
+// maxKubeRetryAfter limits how long one response can suspend all requests.
+const maxKubeRetryAfter = 5 * time.Minute
+
+// do sends a request, and decodes the response into result. It returns the time of the response on
+// the API server's clock, in whole seconds, also with a kubeError.
+func (k *kubeClient) do(ctx context.Context, action, method, path string, body kubeFields, result any) (date time.Time, err error) {
+	if pause := time.Until(k.retryAt); pause > 0 && !sleepContext(ctx, pause) {
+		return date, ctx.Err()
+	}
 	token, err := os.ReadFile(k.tokenFile)
 	if err != nil {
-		return fmt.Errorf("cannot %s: %w", action, err)
+		return date, fmt.Errorf("cannot %s: %w", action, err)
 	}
 	var content []byte
 	if body != nil {
 		path += "?fieldManager=confman"
 		if content, err = json.Marshal(body); err != nil {
-			return err
+			return date, err
 		}
 	}
 	req, err := http.NewRequestWithContext(ctx, method, k.url+path, bytes.NewReader(content))
 	if err != nil {
-		return err
+		return date, err
 	}
 	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	req.Header.Set("Content-Type", "application/json")
@@ -148,21 +170,50 @@ func (k *kubeClient) do(ctx context.Context, action, method, path string, body k
 	}
 	resp, err := k.http.Do(req)
 	if err != nil {
-		return fmt.Errorf("cannot %s: cannot reach Kubernetes: %w", action, networkCause(err))
+		return date, fmt.Errorf("cannot %s: cannot reach Kubernetes: %w", action, networkCause(err))
 	}
 	defer resp.Body.Close()
 
+	date, dateErr := http.ParseTime(resp.Header.Get("Date"))
 	if resp.StatusCode >= 300 {
+		if seconds, err := strconv.ParseUint(resp.Header.Get("Retry-After"), 10, 31); err == nil {
+			k.retryAt = time.Now().Add(min(time.Duration(seconds)*time.Second, maxKubeRetryAfter))
+		}
 		var status struct {
 			Message string `json:"message"`
 		}
 		json.UnmarshalRead(io.LimitReader(resp.Body, 1<<20), &status) // a proxy's page has no message
-		return &kubeError{action, resp.StatusCode, cmp.Or(status.Message, "no details")}
+		return date, &kubeError{action, resp.StatusCode, cmp.Or(status.Message, "no details")}
+	}
+	if dateErr != nil {
+		return date, fmt.Errorf("cannot %s: the response has no valid Date header", action)
 	}
 	if err := json.UnmarshalRead(resp.Body, result); err != nil {
-		return fmt.Errorf("cannot %s: cannot read the response: %w", action, err)
+		return date, fmt.Errorf("cannot %s: cannot read the response: %w", action, err)
 	}
-	return nil
+	return date, nil
+}
+
+// listKube reads all pages of a collection. They are one snapshot, which was taken at date.
+func listKube[T any](ctx context.Context, k *kubeClient, kind, fieldSelector string) (items []T, date time.Time, err error) {
+	query := url.Values{"limit": {"250"}, "fieldSelector": {fieldSelector}}
+	for {
+		var page struct {
+			Metadata struct {
+				Continue string `json:"continue"`
+			} `json:"metadata"`
+			Items []T `json:"items"`
+		}
+		pageDate, err := k.do(ctx, "list "+kind+"s", http.MethodGet, k.collection(kind)+"?"+query.Encode(), nil, &page)
+		if err != nil {
+			return nil, date, err
+		}
+		items, date = append(items, page.Items...), cmp.Or(date, pageDate)
+		if page.Metadata.Continue == "" {
+			return items, date, nil
+		}
+		query.Set("continue", page.Metadata.Continue)
+	}
 }
 
 // collection returns the path of the objects of a kind.
@@ -179,7 +230,8 @@ type kubeMetadata struct {
 	UID               string            `json:"uid"`
 	ResourceVersion   string            `json:"resourceVersion"`
 	Generation        int64             `json:"generation"`
-	DeletionTimestamp time.Time         `json:"deletionTimestamp"`
+	CreationTimestamp time.Time         `json:"creationTimestamp"`
+	DeletionTimestamp time.Time         `json:"deletionTimestamp"` // for a pod, the end of its grace period
 	Labels            map[string]string `json:"labels"`
 	Annotations       map[string]string `json:"annotations"`
 	OwnerReferences   []kubeOwner       `json:"ownerReferences"`
@@ -209,19 +261,31 @@ func (n kubeName) String() string { return n.kind + "/" + n.name }
 // kubeData is the content of a Secret or ConfigMap. Values may be binary.
 type kubeData map[string]string
 
-// A kubeObject is a Secret or ConfigMap. The zero value is one that does not exist.
+// A kubeObject is a Secret or ConfigMap. Without metadata, it does not exist.
 type kubeObject struct {
 	metadata kubeMetadata
 	data     kubeData
+	date     time.Time // of the response
 }
 
 func (o kubeObject) exists() bool { return o.metadata.UID != "" }
+
+// otherManager names Helm or the controller that also writes the object, or returns "".
+func (o kubeObject) otherManager() string {
+	if owner := o.metadata.controller(); owner.Controller {
+		return owner.Kind + " " + owner.Name
+	}
+	if o.metadata.Labels["app.kubernetes.io/managed-by"] == "Helm" || o.metadata.Annotations["meta.helm.sh/release-name"] != "" {
+		return "Helm"
+	}
+	return ""
+}
 
 // getObject reads a Secret or ConfigMap.
 func (k *kubeClient) getObject(ctx context.Context, n kubeName) (kubeObject, error) {
 	o, err := k.doObject(ctx, "read", http.MethodGet, n, nil)
 	if e, ok := errors.AsType[*kubeError](err); ok && e.status == http.StatusNotFound {
-		return kubeObject{}, nil
+		return kubeObject{date: o.date}, nil
 	}
 	return o, err
 }
@@ -292,10 +356,10 @@ func (k *kubeClient) doObject(ctx context.Context, verb, method string, n kubeNa
 	var binary map[string][]byte
 	var err error
 	if n.kind == kubeSecret {
-		err = k.do(ctx, verb+" "+n.String(), method, path, body, &secret)
+		o.date, err = k.do(ctx, verb+" "+n.String(), method, path, body, &secret)
 		o.metadata, binary = secret.Metadata, secret.Data
 	} else {
-		err = k.do(ctx, verb+" "+n.String(), method, path, body, &configMap)
+		o.date, err = k.do(ctx, verb+" "+n.String(), method, path, body, &configMap)
 		o.metadata, binary = configMap.Metadata, configMap.BinaryData
 		maps.Copy(o.data, configMap.Data)
 	}
@@ -315,19 +379,16 @@ type kubeWorkload struct {
 		Replicas                int  `json:"replicas"`
 		Paused                  bool `json:"paused"`
 		ProgressDeadlineSeconds int  `json:"progressDeadlineSeconds"`
-		Selector                struct {
-			MatchLabels map[string]string `json:"matchLabels"`
-		} `json:"selector"`
+		Ordinals                struct {
+			Start int `json:"start"`
+		} `json:"ordinals"`
 		UpdateStrategy struct {
 			Type          string `json:"type"`
 			RollingUpdate struct {
 				Partition int `json:"partition"`
 			} `json:"rollingUpdate"`
 		} `json:"updateStrategy"`
-		Template struct {
-			Metadata kubeMetadata `json:"metadata"`
-			Spec     podSpec      `json:"spec"`
-		} `json:"template"`
+		Template podTemplate `json:"template"`
 	} `json:"spec"`
 	Status struct {
 		ObservedGeneration     int64          `json:"observedGeneration"`
@@ -343,12 +404,29 @@ type kubeWorkload struct {
 
 func (w kubeWorkload) String() string { return w.kind + "/" + w.Metadata.Name }
 
+type podTemplate struct {
+	Metadata kubeMetadata      `json:"metadata"`
+	Spec     podSpec           `json:"spec"`
+	digest   [sha256.Size]byte // of all of the spec, including the fields that podSpec omits
+}
+
+func (t *podTemplate) UnmarshalJSON(text []byte) error {
+	var raw struct {
+		Metadata kubeMetadata   `json:"metadata"`
+		Spec     jsontext.Value `json:"spec"`
+	}
+	if err := json.Unmarshal(text, &raw); err != nil {
+		return err
+	}
+	*t = podTemplate{Metadata: raw.Metadata, digest: sha256.Sum256(raw.Spec)}
+	return json.Unmarshal(raw.Spec, &t.Spec)
+}
+
 type kubeConditions []kubeCondition
 
 type kubeCondition struct {
-	Type               string    `json:"type"`
-	Status             string    `json:"status"`
-	LastTransitionTime time.Time `json:"lastTransitionTime"`
+	Type   string `json:"type"`
+	Status string `json:"status"`
 }
 
 // get returns the condition of a type, or the zero value.
@@ -372,6 +450,7 @@ type podSpec struct {
 }
 
 type podContainer struct {
+	Name    string       `json:"name"`
 	EnvFrom []kubeSource `json:"envFrom"`
 	Env     []struct {
 		ValueFrom kubeSource `json:"valueFrom"`
@@ -391,68 +470,120 @@ type kubeSource struct {
 type kubeReference struct {
 	Name       string `json:"name"`
 	SecretName string `json:"secretName"` // in a volume
+	Optional   bool   `json:"optional"`
+	Key        string `json:"key"` // for one variable
+	Items      []struct {
+		Key string `json:"key"`
+	} `json:"items"` // in a volume
 }
 
-// uses reports whether any container gets variables or files from an object.
-func (p podSpec) uses(n kubeName) bool {
-	var sources []kubeSource
-	for _, c := range slices.Concat(p.InitContainers, p.Containers) {
-		sources = append(sources, c.EnvFrom...)
-		for _, variable := range c.Env {
-			sources = append(sources, variable.ValueFrom)
-		}
-	}
-	for _, v := range p.Volumes {
-		sources = append(append(sources, v.kubeSource), v.Projected.Sources...)
-	}
-	return slices.ContainsFunc(sources, func(s kubeSource) bool {
-		if n.kind == kubeSecret {
-			return n.name == cmp.Or(s.Secret.SecretName, s.Secret.Name, s.SecretRef.Name, s.SecretKeyRef.Name)
-		}
-		return n.name == cmp.Or(s.ConfigMap.Name, s.ConfigMapRef.Name, s.ConfigMapKeyRef.Name)
-	})
-}
+func (p podSpec) containers() []podContainer { return slices.Concat(p.InitContainers, p.Containers) }
 
-// workloadsUsing lists the workloads whose pod template refers to an object.
-func (k *kubeClient) workloadsUsing(ctx context.Context, n kubeName) (users []kubeWorkload, err error) {
-	for _, kind := range workloadKinds {
-		var list struct {
-			Items []kubeWorkload `json:"items"`
-		}
-		if err := k.do(ctx, "list "+kind+"s", http.MethodGet, k.collection(kind), nil, &list); err != nil {
-			return nil, err
-		}
-		for _, w := range list.Items {
-			if w.kind = kind; w.Spec.Template.Spec.uses(n) && w.Metadata.DeletionTimestamp.IsZero() {
-				users = append(users, w)
+// references returns the references to an object in the volumes and in some containers.
+func (p podSpec) references(n kubeName, containers ...podContainer) (refs []kubeReference) {
+	add := func(sources ...kubeSource) {
+		for _, s := range sources {
+			candidates := [...]kubeReference{s.Secret, s.SecretRef, s.SecretKeyRef}
+			if n.kind == kubeConfigMap {
+				candidates = [...]kubeReference{s.ConfigMap, s.ConfigMapRef, s.ConfigMapKeyRef}
+			}
+			for _, ref := range candidates {
+				if cmp.Or(ref.SecretName, ref.Name) == n.name {
+					refs = append(refs, ref)
+				}
 			}
 		}
 	}
-	return users, nil
+	for _, c := range containers {
+		add(c.EnvFrom...)
+		for _, variable := range c.Env {
+			add(variable.ValueFrom)
+		}
+	}
+	for _, v := range p.Volumes {
+		add(v.kubeSource)
+		add(v.Projected.Sources...)
+	}
+	return refs
 }
 
-// annotate sets an annotation of a workload, unless the workload has changed since it was read. The
-// same patch changes any annotations of the pod template, which restarts the pods.
-func (k *kubeClient) annotate(ctx context.Context, w kubeWorkload, key, value string, template kubeFields) error {
-	patch := kubeFields{"metadata": kubeFields{"resourceVersion": w.Metadata.ResourceVersion, "annotations": kubeFields{key: value}}}
+// uses reports whether any container gets variables or files from an object.
+func (p podSpec) uses(n kubeName) bool { return p.references(n, p.containers()...) != nil }
+
+// missingKeys returns the keys of an object that data lacks, and without which the pod cannot start.
+func (p podSpec) missingKeys(n kubeName, data kubeData) (keys []string) {
+	for _, ref := range p.references(n, p.containers()...) {
+		if ref.Optional {
+			continue
+		}
+		keys = append(keys, ref.Key)
+		for _, item := range ref.Items {
+			keys = append(keys, item.Key)
+		}
+	}
+	return slices.DeleteFunc(keys, func(key string) bool {
+		_, exists := data[key]
+		return key == "" || exists
+	})
+}
+
+// listWorkloads lists the workloads of the namespace, except those that are being deleted.
+func (k *kubeClient) listWorkloads(ctx context.Context) (all []kubeWorkload, err error) {
+	for _, kind := range workloadKinds {
+		workloads, _, err := listKube[kubeWorkload](ctx, k, kind, "")
+		if err != nil {
+			return nil, err
+		}
+		for _, w := range workloads {
+			if w.kind = kind; w.Metadata.DeletionTimestamp.IsZero() {
+				all = append(all, w)
+			}
+		}
+	}
+	return all, nil
+}
+
+// annotate changes the annotations of a workload, unless the workload has changed since it was read,
+// and updates w. The same patch changes any annotations of the pod template, which restarts the pods.
+func (k *kubeClient) annotate(ctx context.Context, w *kubeWorkload, annotations, template kubeFields) error {
+	patch := kubeFields{"metadata": kubeFields{"resourceVersion": w.Metadata.ResourceVersion, "annotations": annotations}}
 	if template != nil {
 		patch["spec"] = kubeFields{"template": kubeFields{"metadata": kubeFields{"annotations": template}}}
 	}
-	return k.do(ctx, "update "+w.String(), http.MethodPatch, k.collection(w.kind)+"/"+w.Metadata.Name, patch, &struct{}{})
+	result := kubeWorkload{kind: w.kind}
+	_, err := k.do(ctx, "update "+w.String(), http.MethodPatch, k.collection(w.kind)+"/"+w.Metadata.Name, patch, &result)
+	if err == nil {
+		*w = result
+	}
+	return err
 }
 
 type kubePod struct {
 	Metadata kubeMetadata `json:"metadata"`
+	Spec     podSpec      `json:"spec"`
 	Status   struct {
-		Phase                 string            `json:"phase"`
-		Conditions            kubeConditions    `json:"conditions"`
 		InitContainerStatuses []containerStatus `json:"initContainerStatuses"`
 		ContainerStatuses     []containerStatus `json:"containerStatuses"`
 	} `json:"status"`
 }
 
-func (p kubePod) containers() []containerStatus {
-	return slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses)
+// workload returns the workload that the pod would belong to. That may not exist.
+func (p kubePod) workload() kubeName {
+	owner := p.Metadata.controller()
+	if name, ok := strings.CutSuffix(owner.Name, "-"+p.Metadata.Labels["pod-template-hash"]); ok && owner.Kind == "ReplicaSet" {
+		return kubeName{kubeDeployment, name}
+	}
+	return kubeName{strings.ToLower(owner.Kind), owner.Name}
+}
+
+// statusOf returns the status of a container, which is empty until a kubelet has the pod.
+func (p kubePod) statusOf(name string) containerStatus {
+	for _, c := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+		if c.Name == name {
+			return c
+		}
+	}
+	return containerStatus{Name: name}
 }
 
 type containerStatus struct {
@@ -463,40 +594,28 @@ type containerStatus struct {
 	LastState    containerState `json:"lastState"`
 }
 
-// A containerState omits the messages, which may quote a secret.
+// starts returns how often the container has been started.
+func (c containerStatus) starts() int {
+	hasRun := c.State.Running != nil || c.State.Terminated != nil || c.LastState.Terminated != nil
+	if hasRun || c.RestartCount > 0 || c.State.Waiting.Reason == "CrashLoopBackOff" {
+		return c.RestartCount + 1
+	}
+	return 0
+}
+
+// A containerState omits the messages, which may quote a secret, and the times, which are from a
+// node's clock.
 type containerState struct {
 	Waiting struct {
 		Reason string `json:"reason"`
 	} `json:"waiting"`
-	Running *struct {
-		StartedAt time.Time `json:"startedAt"`
-	} `json:"running"`
+	Running    *struct{} `json:"running"`
 	Terminated *struct {
 		ExitCode int `json:"exitCode"`
 	} `json:"terminated"`
 }
 
-// podsOf lists the pods of a workload, except those that are being deleted or were evicted.
-func (k *kubeClient) podsOf(ctx context.Context, w kubeWorkload) ([]kubePod, error) {
-	var selector []string
-	for name, value := range w.Spec.Selector.MatchLabels {
-		selector = append(selector, name+"="+value)
-	}
-	slices.Sort(selector)
-	var list struct {
-		Items []kubePod `json:"items"`
-	}
-	path := k.collection("pod") + "?labelSelector=" + url.QueryEscape(strings.Join(selector, ","))
-	err := k.do(ctx, "list pods", http.MethodGet, path, nil, &list)
-
-	// Selectors may overlap, so check the owner too.
-	return slices.DeleteFunc(list.Items, func(p kubePod) bool {
-		kind, name := w.kind, w.Metadata.Name
-		if kind == kubeDeployment {
-			kind, name = "replicaset", name+"-"+p.Metadata.Labels["pod-template-hash"]
-		}
-		owner := p.Metadata.controller()
-		isOwned := strings.EqualFold(owner.Kind, kind) && owner.Name == name
-		return !isOwned || !p.Metadata.DeletionTimestamp.IsZero() || p.Status.Phase == "Failed"
-	}), err
+// listPods lists the unfinished pods of the namespace, as they were at date.
+func (k *kubeClient) listPods(ctx context.Context) (pods []kubePod, date time.Time, err error) {
+	return listKube[kubePod](ctx, k, "pod", "status.phase!=Succeeded,status.phase!=Failed")
 }

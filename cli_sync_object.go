@@ -1,0 +1,297 @@
+// This file holds one object of "confman sync": it renders the settings as data, checks a change,
+// writes it, and reports the result.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// ownerAnnotation names the service account that may write an object.
+const ownerAnnotation = "confman/owner"
+
+// A syncedObject is a Secret or ConfigMap that sync maintains.
+type syncedObject struct {
+	syncSpec
+	settingsState // failures are only for invalid settings, and fallbacks only for reports
+	watcher       *layerWatcher
+
+	due    time.Time  // when the latest settings will be accepted; zero if they have been
+	change dataChange // the newest valid settings
+	data   kubeData   // what the object should hold; nil until a change has been admitted
+
+	stored  kubeObject // as last read or written
+	history dataHistory
+	status  syncStatus // the result of the last pass
+}
+
+// A dataChange is the data of some settings, and what has become of it.
+type dataChange struct {
+	data      kubeData
+	admitted  bool   // it removes no key that a pod needs
+	rejected  string // why earlier data has been restored
+	acquitted bool   // the earlier data failed too, so it is not restored again
+}
+
+func newSyncedObject(spec syncSpec) *syncedObject {
+	return &syncedObject{
+		syncSpec: spec,
+		// No revision has passed yet, which reports show as 0.
+		settingsState: settingsState{current: make(layers, len(spec.refs))},
+		due:           time.Now(),
+	}
+}
+
+func (o *syncedObject) isPending() bool { return !o.due.IsZero() }
+
+// receive takes in the new settings of a layer.
+func (o *syncedObject) receive(index int, l layer) {
+	o.latest[index] = l
+	data, err := o.render(o.latest)
+	if o.isPending() || o.failures != nil || err != nil || !maps.Equal(data, o.change.data) {
+		o.due = time.Now().Add(syncQuietPeriod)
+	} else {
+		o.markCurrent()
+	}
+}
+
+// accept makes the latest settings the object's change, if they are due and valid.
+func (o *syncedObject) accept(log *syncLog) {
+	wasPending := o.isPending()
+	if time.Now().Before(o.due) || !wasPending && o.failures == nil {
+		return
+	}
+	if !wasPending {
+		o.latest.decrypt() // the kubelet updates a mounted private key in place
+	}
+	data, err := o.render(o.latest)
+	o.due, o.failures = time.Time{}, nil
+	switch {
+	case err != nil:
+		if wasPending {
+			log.printf("%s: %v; leaving the object as it is", o.object, err)
+		}
+		for i := range o.latest {
+			o.failures = append(o.failures, o.invalidReason(err, i))
+		}
+	case !maps.Equal(data, o.change.data):
+		for _, warning := range o.latest.warnings() {
+			log.printf("%s: %s", o.object, warning)
+		}
+		o.advance()
+		o.change, o.status = dataChange{data: data}, syncStatus{state: stateStarting}
+	default:
+		o.markCurrent()
+	}
+}
+
+// read reads an object, and reports whether that succeeded.
+func (p *syncPass) read(ctx context.Context, o *syncedObject) bool {
+	stored, err := p.kube.getObject(ctx, o.object)
+	if err != nil {
+		o.status = p.statusAfter(ctx, err, o.status)
+		return false
+	}
+	if manager := stored.otherManager(); manager != "" && p.owns(stored) {
+		p.log.problem(`%s: %s also manages this object, and may overwrite or delete it; see "Take over a Secret" in the manual`, o.object, manager)
+	}
+	o.stored = stored
+	o.history.note(stored, o.history.seen) // an edit may have come just after the last read
+	if o.data == nil || !p.owns(stored) {  // sync has no say yet, so any data is right
+		o.history.settle()
+	}
+	return true
+}
+
+func (s *syncer) owns(o kubeObject) bool {
+	return !o.exists() || o.metadata.Annotations[ownerAnnotation] == s.kube.account
+}
+
+// write makes an object hold its data, and reports whether its workloads can be brought up to date.
+// It sets the object's status, which they can then make worse.
+func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
+	if o.change.data == nil {
+		return false
+	}
+	if !p.owns(o.stored) {
+		problem := "not owned by sync; to replace its data"
+		if manager := o.stored.otherManager(); manager != "" {
+			problem = "managed by " + truncate(manager, 40) + "; stop that first, then to replace its data"
+		}
+		o.status = syncStatus{stateFailed, fmt.Sprintf("%s, run: kubectl -n %s annotate --overwrite %s %s=%s",
+			problem, p.kube.namespace, o.object, ownerAnnotation, p.kube.account)}
+		return false
+	}
+
+	status := syncStatus{state: stateRunning} // without any pod, as for an Ingress certificate
+	if o.noRestart {
+		status.state = stateNextStart
+	}
+	// Without the lists, a change cannot be checked. A creation or repair needs no check.
+	isBlind := p.listErr != nil && !o.noRestart
+	if isBlind {
+		status = p.statusAfter(ctx, p.listErr, o.status)
+	}
+	if !o.change.admitted && (!isBlind || o.data == nil && !o.stored.exists()) {
+		if reason := p.refusal(o, o.change.data); reason != "" {
+			status = syncStatus{stateFailed, reason}
+		} else {
+			o.data, o.change.admitted, o.change.rejected = o.change.data, true, ""
+		}
+	}
+
+	if o.data != nil && !maps.Equal(o.stored.data, o.data) {
+		if o.isPending() { // a repair could undo what a process with newer settings has written
+			return false
+		}
+		if err := p.replace(ctx, o); err != nil {
+			o.status = p.statusAfter(ctx, err, o.status)
+			return false
+		}
+		if !maps.Equal(o.stored.data, o.data) {
+			o.status = syncStatus{stateFailed, "an admission webhook changes the data; exempt this object from it"}
+			return false
+		}
+	}
+	o.status = status
+	if o.data == nil {
+		return false
+	}
+	o.history.settle()
+	return !isBlind
+}
+
+// refusal returns why an object must not change to some data, or "": it would lose a key without
+// which a pod cannot start.
+func (s *syncer) refusal(o *syncedObject, data kubeData) string {
+	check := func(user string, spec podSpec) string {
+		for _, key := range spec.missingKeys(o.object, data) {
+			if _, exists := o.history.settled.data[key]; exists {
+				return fmt.Sprintf("%s needs the key %s; restore it, or remove the reference first", user, key)
+			}
+		}
+		return ""
+	}
+	var reason string
+	for _, w := range s.workloads {
+		reason = cmp.Or(reason, check(w.String(), w.Spec.Template.Spec))
+	}
+	for _, p := range s.pods {
+		if !p.isLeaving() && (p.owner == nil || !p.owner.replaces(p)) {
+			reason = cmp.Or(reason, check("pod/"+p.Metadata.Name, p.Spec))
+		}
+	}
+	return reason
+}
+
+// replace gives an object its data.
+func (p *syncPass) replace(ctx context.Context, o *syncedObject) (err error) {
+	// A workload without a version gets the old one, so that it is restarted even if this process
+	// dies first. If that fails, so will the restart, which reports it.
+	for _, w := range p.workloads {
+		if p.listErr == nil && w.applied[o] != nil && w.Metadata.Annotations[o.versionAnnotation()] == "" {
+			p.record(ctx, w, []*syncedObject{o}, w.trial)
+		}
+	}
+
+	verb, old, result := "updated", o.stored, kubeObject{}
+	if old.exists() {
+		result, err = p.kube.replaceData(ctx, o.object, old, o.data)
+	} else {
+		verb = "created"
+		result, err = p.kube.createObject(ctx, o.object, kubeFields{ownerAnnotation: p.kube.account}, o.data)
+	}
+	if err != nil {
+		return err
+	}
+	o.stored, p.acted = result, time.Now()
+	o.history.note(result, result.date)
+	p.log.printf("%s: %s (%s)", o.object, verb, truncate(strings.Join(changedNames(old.data, o.data), ", "), 200))
+	return nil
+}
+
+// conclude makes the current settings the last good ones, if their rollout has succeeded.
+func (o *syncedObject) conclude() {
+	if o.change.rejected == "" && (o.status.state == stateRunning || o.status.state == stateNextStart) {
+		o.fallbacks = nil
+	}
+}
+
+// statusReports returns the object's status, one report per layer.
+func (o *syncedObject) statusReports() []programReport {
+	status := o.status
+	switch {
+	case o.isPending():
+		status = syncStatus{state: stateStarting}
+	case o.failures != nil || o.change.rejected != "":
+		status = o.status.worst(syncStatus{stateFailed, o.change.rejected})
+	}
+	return o.reports(programReport{State: status.state, Reason: status.reason})
+}
+
+// A layerError is a fault in one layer that "confman run" would accept.
+type layerError struct {
+	index int
+	error
+}
+
+// render returns the data of the object for some settings, or why it must not be written.
+func (spec syncSpec) render(ls layers) (kubeData, error) {
+	files := spec.delivery.files
+	for i, l := range ls {
+		hasSecret := func(f managedFile) bool { return ls[i : i+1].hasSecretFor(f) }
+		switch {
+		case l.revision() == 0 && !spec.refs[i].isPast():
+			return nil, layerError{i, fmt.Errorf("the namespace %s has been deleted", spec.refs[i])}
+		case spec.object.kind == kubeConfigMap && (files == nil && hasSecret(managedFile{}) || slices.ContainsFunc(files, hasSecret)):
+			return nil, layerError{i, fmt.Errorf("%s has secrets, which a ConfigMap must not hold; use a Secret, or leave them out with -allow", spec.refs[i])}
+		}
+	}
+	contents, err := ls.render()
+	if err != nil {
+		return nil, err
+	}
+
+	data := kubeData{}
+	if files == nil {
+		data = ls.commandEnv()
+	}
+	for i, f := range files {
+		const suffix = "_BASE64"
+		if strings.HasSuffix(f.key, suffix) && !strings.HasSuffix(f.path, suffix) {
+			if contents[i], err = base64.StdEncoding.DecodeString(string(contents[i])); err != nil {
+				return nil, missingError{fmt.Errorf("-file needs %s in base64", f.key)}
+			}
+		}
+		data[f.path] = string(contents[i])
+	}
+	if data.isTLS() { // the API server would only warn
+		if _, err := tls.X509KeyPair([]byte(data["tls.crt"]), []byte(data["tls.key"])); err != nil {
+			return nil, missingError{errors.New("tls.crt and tls.key are not a certificate and its private key; set both in one change")}
+		}
+	}
+	return data, nil
+}
+
+// invalidReason explains an error of render, without revealing anything about the layers other than
+// the one at index.
+func (o *syncedObject) invalidReason(err error, index int) string {
+	e, isLayerError := errors.AsType[layerError](err)
+	_, isMissing := errors.AsType[missingError](err)
+	switch {
+	case isLayerError && e.index != index:
+		return "another layer is invalid"
+	case isLayerError, isMissing:
+		return err.Error()
+	}
+	return o.latest.invalidReason(index)
+}

@@ -1,0 +1,312 @@
+// This file tells which data each container has. A container reads an object when it starts, so sync
+// compares that time with the periods in which the object held each version of its data.
+//
+// Both are on the API server's clock. A container started after its pod's creationTimestamp, and
+// between the last list of pods that did not show the start and the first that did. If the object
+// held other data at any point in that interval, the container is stale.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// kubeletLag is how long a kubelet may take to report a start.
+const kubeletLag = 3 * time.Second
+
+// version identifies the object's data. The UID is the key, so that someone who may read only
+// workloads cannot test guesses of a secret.
+func (o kubeObject) version() string {
+	if !o.exists() {
+		return "none"
+	}
+	mac := hmac.New(sha256.New, []byte(o.metadata.UID))
+	for _, key := range slices.Sorted(maps.Keys(o.data)) {
+		fmt.Fprintf(mac, "%q%q", key, o.data[key])
+	}
+	return fmt.Sprintf("%x", mac.Sum(nil)[:16])
+}
+
+// A dataPeriod is a time in which an object held the same data. It lasts until the next begins.
+type dataPeriod struct {
+	version string
+	data    kubeData // nil if only an annotation tells of the period
+	from    time.Time
+}
+
+// periodOf returns the period that an annotation of a workload or pod names.
+func periodOf(annotation string) *dataPeriod {
+	version, _, _ := strings.Cut(annotation, " ")
+	return &dataPeriod{version: version}
+}
+
+// sameData also holds across a deletion of the object, which changes the version.
+func (p *dataPeriod) sameData(other *dataPeriod) bool {
+	return p.version == other.version || len(p.data) > 0 && maps.Equal(p.data, other.data)
+}
+
+// A dataHistory is what an object has held since this process first read it.
+type dataHistory struct {
+	first   *dataPeriod
+	recent  []*dataPeriod // oldest first
+	settled *dataPeriod   // the last in which the object held what it should
+	seen    time.Time     // when the object was last read or written
+}
+
+// note records the state of the object. If that is new, it began at from.
+func (h *dataHistory) note(o kubeObject, from time.Time) {
+	const maxPeriods = 16 // a container is looked up in the pass after its start
+	period := &dataPeriod{o.version(), o.data, cmp.Or(from, o.date)}
+	if h.first == nil {
+		h.first, h.settled, h.recent = period, period, []*dataPeriod{period}
+	} else if period.version != h.recent[len(h.recent)-1].version {
+		h.recent = append(h.recent[max(0, len(h.recent)-maxPeriods):], period)
+	}
+	h.seen = o.date
+}
+
+// settle records that the object now holds what it should.
+func (h *dataHistory) settle() { h.settled = h.recent[len(h.recent)-1] }
+
+// between returns the periods that overlap an interval, and at least one. The second in which a
+// period begins belongs to it, because a container needs longer than that to start.
+func (h *dataHistory) between(from, to time.Time) (periods []*dataPeriod) {
+	for i, p := range h.recent {
+		hasEnded := i+1 < len(h.recent) && !h.recent[i+1].from.After(from)
+		if !hasEnded && (periods == nil || !p.from.After(to)) {
+			periods = append(periods, p)
+		}
+	}
+	return periods
+}
+
+// A syncedPod is an unfinished pod that uses an object.
+type syncedPod struct {
+	kubePod
+	owner      *syncedWorkload // nil if it belongs to none, as the pod of a Job
+	containers []*syncedContainer
+}
+
+// A syncedContainer is what sync has seen of a container.
+type syncedContainer struct {
+	containerStatus
+	spec podContainer
+	run  containerRun // the last one
+
+	exit    error     // how it last exited; a status does not always have that
+	unready time.Time // since when it has been started but not ready, on this process's clock
+	ignored int       // how many of its starts say nothing about the change that is on trial
+	excused bool      // it was unready before that change
+}
+
+// A containerRun is one start of a container.
+type containerRun struct {
+	number   int                             // 0 if the container has never started
+	from, to time.Time                       // when it may have started, on the API server's clock
+	noticed  time.Time                       // on this process's clock
+	read     map[*syncedObject][]*dataPeriod // what it may have read, for each object that it uses
+}
+
+// list reads the workloads and pods that use any object, and keeps what is known about them.
+func (s *syncer) list(ctx context.Context) error {
+	workloads, err := s.kube.listWorkloads(ctx)
+	if err != nil {
+		return err
+	}
+	pods, date, err := s.kube.listPods(ctx)
+	if err != nil {
+		return err
+	}
+	usesAny := func(spec podSpec) bool {
+		return slices.ContainsFunc(s.objects, func(o *syncedObject) bool { return spec.uses(o.object) })
+	}
+	knownWorkloads, knownPods := map[string]*syncedWorkload{}, map[string]*syncedPod{}
+	for _, w := range s.workloads {
+		knownWorkloads[w.Metadata.UID] = w
+	}
+	for _, p := range s.pods {
+		knownPods[p.Metadata.UID] = p
+	}
+
+	s.workloads, s.pods = nil, nil
+	owners := map[kubeName]*syncedWorkload{}
+	for _, listed := range workloads {
+		if usesAny(listed.Spec.Template.Spec) {
+			w := cmp.Or(knownWorkloads[listed.Metadata.UID], &syncedWorkload{applied: map[*syncedObject]*dataPeriod{}})
+			w.kubeWorkload, w.pods, w.leaving = listed, nil, nil
+			s.workloads, owners[kubeName{w.kind, w.Metadata.Name}] = append(s.workloads, w), w
+		}
+	}
+	slices.SortStableFunc(pods, func(a, b kubePod) int { return a.Metadata.CreationTimestamp.Compare(b.Metadata.CreationTimestamp) })
+	for _, listed := range pods {
+		if !usesAny(listed.Spec) {
+			continue
+		}
+		p := cmp.Or(knownPods[listed.Metadata.UID], &syncedPod{})
+		p.update(listed, s.listed, date)
+		s.pods = append(s.pods, p)
+		if p.owner = owners[p.workload()]; p.owner != nil && p.isLeaving() {
+			p.owner.leaving = append(p.owner.leaving, p)
+		} else if p.owner != nil {
+			p.owner.pods = append(p.owner.pods, p)
+		}
+	}
+	s.listed = date
+	return nil
+}
+
+// update takes in the state of a pod at date. If the pod is known, it was last listed at previous.
+func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
+	p.kubePod = listed
+	from := listed.Metadata.CreationTimestamp
+	if p.containers == nil {
+		for _, spec := range listed.Spec.containers() {
+			p.containers = append(p.containers, &syncedContainer{spec: spec})
+		}
+	} else if unstarted := previous.Add(-kubeletLag); unstarted.After(from) {
+		from = unstarted
+	}
+
+	for _, c := range p.containers {
+		c.containerStatus = listed.statusOf(c.spec.Name)
+		if c.starts() > c.run.number {
+			if c.run.hasOtherData() {
+				c.ignored, c.unready = c.run.number, time.Time{}
+			}
+			c.run = containerRun{c.starts(), from, date, time.Now(), map[*syncedObject][]*dataPeriod{}}
+		}
+		if exit := cmp.Or(c.State.Terminated, c.LastState.Terminated); exit != nil {
+			c.exit = exitStatus(exit.ExitCode)
+		}
+		if c.Ready {
+			c.unready = time.Time{}
+		} else if c.run.number > 0 && c.unready.IsZero() {
+			c.unready = time.Now()
+		}
+	}
+}
+
+// observe looks up what each new container has read from some objects, which have just been read.
+func (s *syncer) observe(objects []*syncedObject) {
+	for _, o := range objects {
+		if o.noRestart {
+			continue
+		}
+		for _, w := range s.workloads {
+			w.observe(o)
+		}
+		for _, p := range s.pods {
+			for _, c := range p.containers {
+				if c.run.number == 0 || c.run.read[o] != nil || p.Spec.references(o.object, c.spec) == nil {
+					continue
+				}
+				if began := o.history.first.from; c.run.from.Before(began) || !c.run.to.After(began) {
+					c.run.read[o] = p.earlierData(o)
+				} else {
+					c.run.read[o] = o.history.between(c.run.from, c.run.to)
+				}
+			}
+		}
+	}
+}
+
+// earlierData returns what a pod that is older than this process has read. The only evidence is in
+// the annotations that an earlier process wrote. Without any, the pod has what the object had.
+func (p *syncedPod) earlierData(o *syncedObject) []*dataPeriod {
+	key, periods := o.versionAnnotation(), []*dataPeriod{o.history.first}
+	switch w := p.owner; {
+	case w == nil:
+	case !w.hasMarkOf(p, o):
+		return []*dataPeriod{periodOf(p.Metadata.Annotations[key])}
+	case w.Metadata.Annotations[key] != "":
+		return append(periods, periodOf(w.Metadata.Annotations[key]))
+	}
+	return periods
+}
+
+// otherData returns the periods in which a run may have read other data than the object's.
+func (r containerRun) otherData(o *syncedObject) []*dataPeriod {
+	return slices.DeleteFunc(slices.Clone(r.read[o]), o.history.settled.sameData)
+}
+
+func (r containerRun) hasOtherData() bool {
+	for o := range r.read {
+		if len(r.otherData(o)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *syncedPod) isLeaving() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
+
+func (p *syncedPod) isReady() bool {
+	return !slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return !c.Ready })
+}
+
+// isStale reports whether a container may have last started with other data than the object's.
+func (p *syncedPod) isStale(o *syncedObject) bool {
+	return slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return len(c.run.otherData(o)) > 0 })
+}
+
+// isCurrent reports whether the pod has started with the object's data, and with no other.
+func (p *syncedPod) isCurrent(o *syncedObject) bool {
+	return !p.isStale(o) && slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.run.read[o] != nil })
+}
+
+// keptData returns the other data that the pod keeps until it is replaced, in the containers that
+// started at least minAge ago. One that has crashed reads the object again.
+func (p *syncedPod) keptData(o *syncedObject, minAge time.Duration) (periods []*dataPeriod) {
+	for _, c := range p.containers {
+		// An init container that has finished is ready.
+		if (c.State.Running != nil || c.Ready) && time.Since(c.run.noticed) >= minAge {
+			periods = append(periods, c.run.otherData(o)...)
+		}
+	}
+	return periods
+}
+
+// statusOfOtherPods returns the status of an object as to the pods that sync cannot restart,
+// because they belong to no workload that uses it.
+func (s *syncer) statusOfOtherPods(o *syncedObject) syncStatus {
+	for _, p := range s.pods {
+		if (p.owner == nil || p.owner.applied[o] == nil) && p.isStale(o) && !s.isOverdue(p) {
+			return syncStatus{stateNextStart, "pod/" + p.Metadata.Name + " has earlier data"}
+		}
+	}
+	return syncStatus{state: stateRunning}
+}
+
+// isOverdue reports whether a deleted pod has outlived its grace period, as on a node that is down.
+func (s *syncer) isOverdue(p *syncedPod) bool {
+	return p.isLeaving() && s.listed.After(p.Metadata.DeletionTimestamp)
+}
+
+// failure describes how a container has failed for good, or returns "". One that has never started
+// has not failed, because it waits for a node, an image or a volume.
+func (c *syncedContainer) failure(deadline time.Duration) string {
+	const maxCrashes = 3 // a kubelet restarts a container immediately, then after 10 s, then after 20 s
+	crashes := c.run.number - c.ignored
+	if c.State.Running != nil {
+		crashes--
+	}
+	switch {
+	case c.unready.IsZero():
+		return ""
+	case crashes >= maxCrashes && c.exit != nil:
+		return c.exit.Error()
+	case crashes >= maxCrashes:
+		return fmt.Sprintf("not ready after %d restarts", c.RestartCount)
+	case time.Since(c.unready) >= deadline:
+		return fmt.Sprintf("not ready after %v", deadline)
+	}
+	return ""
+}
