@@ -118,10 +118,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 		}
 	}
 	if stored := r.book.publicKeys(name); !containsAll(stored, keys) {
-		if others := withoutStrings(stored, keys); len(others) > 0 {
-			warnf(`%s has other public keys, which gain nothing and stay valid: %s; if one is lost, run "confman unshare '*' %s"`,
-				name, r.describeAll(others), shellQuote(abbreviateKey(others[0])))
-		}
+		r.warnOtherKeys(name, keys)
 		errs = append(errs, c.saveName(ctx, r.book, name, uniqueStrings(stored, keys)))
 	}
 
@@ -134,6 +131,14 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 		fmt.Printf("%s is already a recipient\n", name)
 	}
 	return err
+}
+
+// warnOtherKeys mentions the public keys that a name has besides these.
+func (r roster) warnOtherKeys(name string, keys []string) {
+	if others := withoutStrings(r.book.publicKeys(name), keys); len(others) > 0 {
+		warnf(`%s has other public keys, which gain nothing and stay valid: %s; if one is lost, run "confman unshare '*' %s"`,
+			name, r.describeAll(others), shellQuote(abbreviateKey(others[0])))
+	}
 }
 
 // vetStoredKeys describes the public keys that confman.names lists for a name, for the prompt. With
@@ -295,35 +300,28 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 			return err
 		}
 	}
-	r, err := c.loadRoster(ctx)
+	book, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
 	}
+	own, _ := ownPublicKeys()
+	owners := book.names()
 	var rows strings.Builder
 	var notes []string
-	rulePatterns := []string{}
 	for _, n := range namespaces {
 		if !n.hasRow() {
 			continue
 		}
 		var names []string
-		keysByName := grouping{}
-		for _, to := range n.sharing.Recipients {
-			name := cmp.Or(to.Name, r.owners[to.PublicKey])
-			if !n.sharing.Managed || r.book == nil { // otherwise the rules show it
-				keysByName.add(name, to.PublicKey)
-			}
-			if slices.Contains(r.own, to.PublicKey) {
+		for _, r := range n.sharing.Recipients {
+			name := cmp.Or(r.Name, owners[r.PublicKey], abbreviateKey(r.PublicKey))
+			if slices.Contains(own, r.PublicKey) {
 				name = "you"
 			}
-			names = append(names, cmp.Or(name, abbreviateKey(to.PublicKey)))
-			if n.sharing.Managed {
-				rulePatterns = append(rulePatterns, to.Rules...)
-			}
+			names = append(names, name)
 		}
 		fmt.Fprintf(&rows, "%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
-		notes = append(notes, severalKeysNotes(keysByName, n.name, n.name)...)
-		if n.listErr != nil {
+		if notes = append(notes, n.sharing.rolloverNotes(n.name)...); n.listErr != nil {
 			notes = append(notes, fmt.Sprintf("%s: %v", n.name, n.listErr))
 		}
 	}
@@ -335,13 +333,13 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 		}
 	}
 	if pattern == "*" {
-		rulePatterns = nil
+		notes = append(notes, book.rolloverNotes("")...)
 	}
-	printNotes(append(notes, rolloverNotes(r.book, rulePatterns, "")...))
+	printNotes(uniqueStrings(notes))
 	if err := c.warnUnlisted(ctx, pattern, namespaces); err != nil {
 		return err
 	}
-	if len(namespaces) == 0 && (pattern != "*" || r.book.rules() == nil) {
+	if len(namespaces) == 0 && (pattern != "*" || book.rules() == nil) {
 		ns := pattern
 		if !validNamespace(ns) {
 			ns = "NS"
@@ -351,7 +349,7 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 	if pattern != "*" {
 		return nil
 	}
-	return printRules(r.book, namespaces)
+	return printRules(book, namespaces)
 }
 
 // hasRow reports whether listRecipients prints the recipients of the namespace.

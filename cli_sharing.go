@@ -187,45 +187,51 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 	if err := c.adoptRecipients(r, rc, namespaces, after.index()); err != nil {
 		return err
 	}
-	printNotes(rolloverNotes(after, splitPatterns(pattern), name))
+	notes := after.rolloverNotes(name)
+	if printNotes(notes); notes == nil {
+		r.warnOtherKeys(name, keys)
+	}
 	question := fmt.Sprintf("share the secrets of %s with %s (public key %s), now and in future?", pattern, name, details)
 	return c.applyRuleChange(ctx, r, rc, namespaces, question)
 }
 
-// rolloverNotes mentions each name that has several public keys in a rule for one of the patterns. A
-// nil list selects every rule, and an empty name every name.
-func rolloverNotes(book addressBook, selected []string, name string) (notes []string) {
-	owners := book.names()
-	for _, rule := range book.allRules() {
-		if selected != nil && !slices.Contains(selected, rule.pattern) {
-			continue
-		}
-		keys := grouping{}
+// rolloverNotes mentions each name that has several public keys in one rule, or only the given name.
+func (b addressBook) rolloverNotes(name string) (notes []string) {
+	owners := b.names()
+	for _, rule := range b.allRules() {
+		var l recipientList
 		for _, key := range uniqueStrings(rule.keys) {
 			if rule.pattern == "*" {
 				rule.name = owners[key]
 			}
 			if name == "" || rule.name == name {
-				keys.add(rule.name, key)
+				l.Recipients = append(l.Recipients, recipient{key, rule.name, []string{rule.pattern}})
 			}
 		}
-		notes = append(notes, severalKeysNotes(keys, "-always "+shellQuote(rule.pattern), "the rule for "+rule.pattern)...)
+		notes = append(notes, l.rolloverNotes("")...)
 	}
 	return notes
 }
 
-// severalKeysNotes mentions each name that has several public keys, oldest first, in one place.
-// target identifies that place to unshare.
-func severalKeysNotes(keysByName grouping, target, place string) (notes []string) {
-	for _, name := range slices.Sorted(maps.Keys(keysByName)) {
-		var keys []string
-		for _, key := range keysByName[name] {
-			keys = append(keys, abbreviateKey(key))
+// rolloverNotes mentions each name that has several public keys among the recipients of a namespace.
+// A list of names would hide that a replaced key is still valid.
+func (l recipientList) rolloverNotes(ns string) (notes []string) {
+	keys, first := grouping{}, map[string]recipient{}
+	for _, r := range l.Recipients {
+		if keys.add(r.Name, abbreviateKey(r.PublicKey)); len(keys[r.Name]) == 1 {
+			first[r.Name] = r
 		}
-		if name != "" && len(keys) > 1 {
-			notes = append(notes, fmt.Sprintf(`%s has %d public keys in %s, and each is valid: %s; to remove the first, run "confman unshare %s %s"`,
-				name, len(keys), place, joinKeys(keys), target, shellQuote(keys[0])))
+	}
+	for _, name := range slices.Sorted(maps.Keys(keys)) {
+		if name == "" || len(keys[name]) < 2 {
+			continue
 		}
+		target := ns
+		if rules := first[name].Rules; rules != nil {
+			target = "-always " + shellQuote(strings.Join(rules, ","))
+		}
+		notes = append(notes, fmt.Sprintf(`%s has %d public keys, and each is valid: %s; to remove the first, run "confman unshare %s %s"`,
+			name, len(keys[name]), joinKeys(keys[name]), target, shellQuote(keys[name][0])))
 	}
 	return notes
 }
