@@ -343,7 +343,7 @@ func checkDirAccess(dir string) error {
 		return err
 	}
 	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
-		err, os.Getuid(), os.Getgid(), top)
+		err, os.Getuid(), os.Getgid(), shellQuote(top))
 }
 
 // syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
