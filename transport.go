@@ -50,7 +50,7 @@
 //     as it advances (issue 282). The method's comment explains why this is safe.
 //   - guardedTransport.InstallSnapshot: the leader sends a snapshot to a full disk over and over.
 //     Needed until Raft checks for space first.
-//   - guardedTransport.RequestVote: an election fails on pooled connections that a restart broke.
+//   - guardedTransport.redialing: an election fails on pooled connections that a restart broke.
 //     Needed until Raft redials.
 //   - inboundRaftConn: a leader that stalls while sending a snapshot keeps the receiver from
 //     voting. Needed until Raft receives snapshots outside its main loop.
@@ -87,12 +87,14 @@ import (
 // A guardedTransport wraps Raft's network transport and filters out RPCs that Raft would mishandle.
 type guardedTransport struct {
 	*raft.NetworkTransport
-	node  *raftNode
-	votes *raft.NetworkTransport // dials a new connection for every RPC
-	rpcs  chan raft.RPC          // incoming RPCs that passed check
+	node *raftNode
+	rpcs chan raft.RPC // incoming RPCs that passed check
 
 	lastWarning atomic.Int64 // when a leader of another cluster was last logged, in Unix nanoseconds
 }
+
+// maxPooledConns limits the idle Raft connections to each node.
+const maxPooledConns = 4
 
 // openTransport returns a Raft transport that uses the node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
@@ -102,23 +104,17 @@ func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 		// With pipelining, a rejected append can stop replication while heartbeats look healthy.
 		// Benchmarks showed no gain from it.
 		MaxRPCsInFlight: 1,
-		MaxPool:         4,
+		MaxPool:         maxPooledConns,
 		// Long enough for a batch of large values on a slow network. Elections do not wait for it.
 		Timeout: 10 * time.Second,
 	}
-	entries := raft.NewNetworkTransportWithConfig(&conf)
-
-	// Pooled connections break when a peer restarts, and a vote request that failed on one would
-	// cost an election timeout. Elections therefore use a dial-only transport without a pool.
-	conf.Stream = raftStream{n.network.listen(nil), n.histories.check}
-	conf.MaxPool = 0
-	return newGuardedTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
+	return newGuardedTransport(raft.NewNetworkTransportWithConfig(&conf), n)
 }
 
-func newGuardedTransport(entries, votes *raft.NetworkTransport, n *raftNode) *guardedTransport {
-	t := &guardedTransport{NetworkTransport: entries, votes: votes, node: n, rpcs: make(chan raft.RPC)}
+func newGuardedTransport(inner *raft.NetworkTransport, n *raftNode) *guardedTransport {
+	t := &guardedTransport{NetworkTransport: inner, node: n, rpcs: make(chan raft.RPC)}
 	go func() {
-		for rpc := range entries.Consumer() {
+		for rpc := range inner.Consumer() {
 			if err := t.check(rpc); err != nil {
 				rejectRPC(rpc, err)
 				continue
@@ -127,11 +123,6 @@ func newGuardedTransport(entries, votes *raft.NetworkTransport, n *raftNode) *gu
 		}
 	}()
 	return t
-}
-
-// Close implements raft.WithClose.
-func (t *guardedTransport) Close() error {
-	return errors.Join(t.NetworkTransport.Close(), t.votes.Close())
 }
 
 // Consumer implements raft.Transport.
@@ -349,17 +340,34 @@ func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddre
 
 // RequestVote implements raft.Transport.
 func (t *guardedTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return t.votes.RequestVote(id, to, args, resp)
+	return t.redialing(id, func() error { return t.NetworkTransport.RequestVote(id, to, args, resp) })
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return t.votes.RequestPreVote(id, to, args, resp)
+	return t.redialing(id, func() error { return t.NetworkTransport.RequestPreVote(id, to, args, resp) })
 }
 
 // TimeoutNow implements raft.Transport.
 func (t *guardedTransport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	return t.votes.TimeoutNow(id, to, args, resp)
+	return t.redialing(id, func() error { return t.NetworkTransport.TimeoutNow(id, to, args, resp) })
+}
+
+// redialing sends an RPC of an election, and repeats it until it has tried a new connection. Pooled
+// ones break when a peer restarts, and each would cost an election timeout. Always dialing would
+// cost a TLS handshake for every vote, and nodes with little CPU time would never finish one.
+func (t *guardedTransport) redialing(id raft.ServerID, send func() error) error {
+	if conflict := t.node.histories.conflict(string(id)); conflict != nil { // a connection may predate it
+		return peerDialError(string(id), conflict)
+	}
+	start := time.Now()
+	for attempt := 0; ; attempt++ {
+		err := send()
+		isOver := time.Since(start) > t.node.electionTimeout()
+		if err == nil || isDialError(err) || isOver || attempt == maxPooledConns {
+			return err
+		}
+	}
 }
 
 // A raftStream adapts a network to raft.StreamLayer. Closing it closes the whole network.
@@ -628,7 +636,7 @@ type protocolListener struct {
 	stopListening context.CancelFunc
 }
 
-// listen returns a listener for nw.raftConns or nw.httpConns. With a nil queue it accepts nothing.
+// listen returns a listener for nw.raftConns or nw.httpConns.
 func (nw *network) listen(queue chan net.Conn) protocolListener {
 	ctx, cancel := context.WithCancel(context.Background())
 	return protocolListener{nw, queue, ctx, cancel}

@@ -20,6 +20,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -37,7 +38,7 @@ func TestHeartbeats(t *testing.T) {
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	raftTrans := startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
 	to, from := newTCPTransport(t), newTCPTransport(t)
-	guarded := newGuardedTransport(to, nil, n)
+	guarded := newGuardedTransport(to, n)
 	guarded.SetHeartbeatHandler(func(raft.RPC) { t.Error("Raft's own heartbeat handler was called") })
 	request := func(leader string, term uint64) *raft.AppendEntriesRequest {
 		return &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader), Addr: []byte(leader)}, Term: term}
@@ -104,7 +105,7 @@ func TestRejectedRPCs(t *testing.T) {
 		startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
 		to, from := newTCPTransport(t), newTCPTransport(t)
 		go func() {
-			for rpc := range newGuardedTransport(to, nil, n).Consumer() {
+			for rpc := range newGuardedTransport(to, n).Consumer() {
 				switch cmd := rpc.Command.(type) {
 				case *raft.AppendEntriesRequest:
 					if cmd.LeaderCommitIndex != 1 {
@@ -185,7 +186,7 @@ func TestCommitNotice(t *testing.T) {
 				rpc.Respond(&raft.AppendEntriesResponse{Term: term, Success: true}, nil)
 			}
 		}()
-		guarded := newGuardedTransport(newTCPTransport(t), nil, n)
+		guarded := newGuardedTransport(newTCPTransport(t), n)
 		sent := &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 2, PrevLogTerm: term, Entries: []*raft.Log{{Index: 3, Term: term}}}
 
 		if deposed {
@@ -232,8 +233,8 @@ func shortContext(t *testing.T) context.Context {
 // unreachablePeers fails every RPC other than Raft's own.
 var unreachablePeers = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
 
-// TestVotesAfterRestart checks that election RPCs use new connections, because pooled ones break
-// when a peer restarts.
+// TestVotesAfterRestart checks that election RPCs need no handshake while a connection is open, and
+// succeed although a peer's restart has broken every pooled connection.
 func TestVotesAfterRestart(t *testing.T) {
 	t.Parallel()
 	l := newLink(t)
@@ -248,8 +249,16 @@ func TestVotesAfterRestart(t *testing.T) {
 	to.network.rpcTransport.Store(unreachablePeers)
 	go to.network.acceptLoop()
 	go func() {
+		var held []raft.RPC
 		for rpc := range openTransport(to, hclog.NewNullLogger()).Consumer() {
 			switch rpc.Command.(type) {
+			case *raft.AppendEntriesRequest: // each has its own connection until all have arrived
+				if held = append(held, rpc); len(held) == maxPooledConns {
+					for _, rpc := range held {
+						rpc.Respond(&raft.AppendEntriesResponse{}, nil)
+					}
+					held = nil
+				}
 			case *raft.RequestVoteRequest:
 				rpc.Respond(&raft.RequestVoteResponse{}, nil)
 			case *raft.RequestPreVoteRequest:
@@ -264,17 +273,40 @@ func TestVotesAfterRestart(t *testing.T) {
 	n.network = newNetwork("a", nil, func(string) []string { return []string{l.ln.Addr().String()} }, slog.New(slog.DiscardHandler))
 	n.network.rpcTransport.Store(unreachablePeers)
 	from := openTransport(n, hclog.NewNullLogger())
-	for range 2 {
-		if err := from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse)); err != nil {
-			t.Errorf("RequestVote: %v", err)
+	n.cfg.Cluster.LowerElectionTimeout = int(waitTimeout.Milliseconds())
+	for name, send := range map[string]func() error{
+		"RequestVote": func() error {
+			return from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse))
+		},
+		"RequestPreVote": func() error {
+			return from.RequestPreVote("b", "b", &raft.RequestPreVoteRequest{}, new(raft.RequestPreVoteResponse))
+		},
+		"TimeoutNow": func() error {
+			return from.TimeoutNow("b", "b", &raft.TimeoutNowRequest{}, new(raft.TimeoutNowResponse))
+		},
+	} {
+		var fill sync.WaitGroup
+		for range maxPooledConns {
+			fill.Go(func() {
+				if err := from.NetworkTransport.AppendEntries("b", "b", &raft.AppendEntriesRequest{}, new(raft.AppendEntriesResponse)); err != nil {
+					t.Error(err)
+				}
+			})
 		}
-		if err := from.RequestPreVote("b", "b", &raft.RequestPreVoteRequest{}, new(raft.RequestPreVoteResponse)); err != nil {
-			t.Errorf("RequestPreVote: %v", err)
-		}
-		if err := from.TimeoutNow("b", "b", &raft.TimeoutNowRequest{}, new(raft.TimeoutNowResponse)); err != nil {
-			t.Errorf("TimeoutNow: %v", err)
-		}
+		fill.Wait()
 		l.closeConns()
+		if err := send(); err != nil {
+			t.Errorf("%s after a restart: %v", name, err)
+		}
+		accepted := to.network.lastRaftAccept.Load()
+		if err := send(); err != nil || to.network.lastRaftAccept.Load() != accepted {
+			t.Errorf("%s again: got %v, want success on the same connection", name, err)
+		}
+	}
+
+	n.histories.record("b", time.Now(), errors.New("a different history"))
+	if err := from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse)); !isDialError(err) {
+		t.Errorf("to a node with a different history: got %v, want a refusal", err)
 	}
 }
 
