@@ -79,9 +79,9 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, history keyHis
 }
 
 func (b *batch) putEvent(e *eventRecord) {
-	header := e.history.appendTo(e.prev.appendTo(nil))
+	header := e.history.appendTo(e.prev.appendTo(make([]byte, 0, 64)))
 	header = binary.BigEndian.AppendUint32(header, uint32(len(e.replaced)))
-	b.put(bucketAudit, e.id.appendTo(nil), header, e.replaced, e.json)
+	b.put(bucketAudit, e.id.appendTo(make([]byte, 0, eventIDSize)), header, e.replaced, e.json)
 }
 
 // An eventRecord is a stored event. See storeFormat for the layout.

@@ -532,6 +532,9 @@ func (c *config) clientIP(r *http.Request) string {
 		return r.RemoteAddr
 	}
 	client := remote.Addr().Unmap()
+	if !c.isTrustedProxy(client) {
+		return client.String()
+	}
 
 	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
 	for _, hop := range slices.Backward(hops) {

@@ -285,7 +285,9 @@ func (c *request) logRequest(level slog.Level, status int, err error) {
 	if err != nil {
 		attrs = append(attrs, slog.String("error", c.hideCredentials(err.Error())))
 	}
-	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
+	record := slog.NewRecord(time.Now(), level, "request", 0) // LogAttrs would walk the stack for a source line
+	record.AddAttrs(attrs...)
+	c.s.log.Handler().Handle(context.Background(), record)
 }
 
 // unmatchedRoute labels the metrics and log lines of requests that match no route.

@@ -31,6 +31,9 @@ func decodeStrict(b []byte, v any) (msg string) {
 	if jsontext.Value(b).Kind() == 'n' { // Unmarshal treats null as the zero value
 		return "document: wrong type (null)"
 	}
+	if bytes.Count(b, []byte("{"))+bytes.Count(b, []byte("[")) <= maxJSONDepth { // spares most bodies a second pass
+		return ""
+	}
 	if path := findToken(b, tooDeep); path != "" {
 		return fmt.Sprintf("%s: more than %d levels of nesting", path, maxJSONDepth)
 	}

@@ -392,6 +392,9 @@ func checkType(value, typ string) error {
 	if !utf8.ValidString(value) {
 		return errInvalidValue.errorf("the value is not valid UTF-8; encode binary data as base64")
 	}
+	if typeRequirements[typ] == "" {
+		return nil
+	}
 	text := jsontext.Value(value)
 	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
 	switch {

@@ -161,15 +161,18 @@ func (ms *membership) quorumHasSpace(grows bool) bool {
 	if p := ms.peerStatuses.Load(); p != nil {
 		statuses = *p
 	}
-	voters := ms.voters()
-	withSpace := 0
-	for _, m := range voters {
-		full := statuses[m.Id].Stuck || grows && statuses[m.Id].Full
-		if m.Id == ms.node.id || !full {
-			withSpace++
+	var full []string
+	for id, status := range statuses {
+		if id != ms.node.id && (status.Stuck || grows && status.Full) {
+			full = append(full, id)
 		}
 	}
-	return withSpace > len(voters)/2
+	if full == nil { // spares every write the parsing of the membership
+		return true
+	}
+	voters := ms.voters()
+	quorum := len(voters)/2 + 1
+	return len(slices.DeleteFunc(voters, func(m member) bool { return slices.Contains(full, m.Id) })) >= quorum
 }
 
 // lag returns how many Raft entries each other member is behind. It returns nil on a follower.

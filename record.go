@@ -396,6 +396,7 @@ func (h keyHistory) next(id eventID) (event, key keyHistory) {
 }
 
 func (h keyHistory) appendTo(b []byte) []byte {
+	b = slices.Grow(b, 9+len(h.links))
 	b = append(binary.BigEndian.AppendUint64(b, h.seq), byte(h.len()))
 	return append(b, h.links...)
 }
@@ -506,7 +507,14 @@ func outOfOrder(bucket, key []byte) txError {
 // withChecksum returns the stored form of a value: the checksum of the key and the value, followed
 // by the value. The value may be given in parts.
 func withChecksum(key []byte, value ...[]byte) []byte {
-	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
+	size := 4
+	for _, part := range value {
+		size += len(part)
+	}
+	rec := make([]byte, 4, size)
+	for _, part := range value {
+		rec = append(rec, part...)
+	}
 	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))
 	return rec
 }

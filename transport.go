@@ -264,7 +264,8 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
-		if err == nil && resp.Success && len(args.Entries) > 0 {
+		// A queued proposal will carry the commit index.
+		if err == nil && resp.Success && len(args.Entries) > 0 && len(t.node.proposals) == 0 {
 			notice := newCommitNotice(args) // before returning, because Raft reuses args
 			go func() {
 				// After this timeout, Raft sends the commit index itself.

@@ -173,7 +173,7 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 		var added, names []string
 		for _, ch := range cmd.Changes {
 			isSet[ch.Key] = ch.Value != nil
-			if exists := v.record(bucketEntries, entryKey(cmd.NS, ch.Key)) != nil; exists != isSet[ch.Key] {
+			if exists := v.get(bucketEntries, entryKey(cmd.NS, ch.Key)) != nil; exists != isSet[ch.Key] {
 				if names = append(names, envName(ch.Key)); !exists {
 					added = append(added, ch.Key)
 				}
