@@ -244,6 +244,17 @@ func (r reference) String() string {
 
 func (r reference) isPast() bool { return r.when != "" }
 
+// references are namespaces that are merged in order, written as common,web@friday.
+type references []reference
+
+func (refs references) String() string {
+	var parts []string
+	for _, ref := range refs {
+		parts = append(parts, ref.String())
+	}
+	return strings.Join(parts, ",")
+}
+
 func parseReference(text string) (reference, error) {
 	ns, when, isPast := strings.Cut(text, "@")
 	if !validNamespace(ns) {
@@ -285,6 +296,15 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 
 // maxCommentLen limits the comment of a change, in characters.
 const maxCommentLen = 500
+
+// normalizeComment collapses whitespace, and truncates a comment to the limit.
+func normalizeComment(s string) string {
+	s = strings.Join(strings.Fields(s), " ")
+	if runes := []rune(s); len(runes) > maxCommentLen {
+		s = string(runes[:maxCommentLen-1]) + "…"
+	}
+	return s
+}
 
 // These are all the failures that a client can cause or must expect. Any other error is internal:
 // the client gets a generic 500, and only the log has the cause.
@@ -697,6 +717,17 @@ type programReport struct {
 	Since    time.Time  `json:"since"`    // when the program entered State
 	Until    *time.Time `json:"until"`    // expected end of stateWaiting or stateStarting
 	Reason   string     `json:"reason"`   // explains stateFailed
+
+	PID      int  `json:"pid,omitzero"`      // of "confman run", if known
+	Unprobed bool `json:"unprobed,omitzero"` // it has no -probe, so only a crash would show
+}
+
+// instanceName tells apart the instances on one host, as in "node@web1[4711]".
+func instanceName(name string, pid int) string {
+	if pid == 0 {
+		return name
+	}
+	return fmt.Sprintf("%s[%d]", name, pid)
 }
 
 // Values of programReport.State.

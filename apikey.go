@@ -106,7 +106,7 @@ func (k *apiKey) validate(path string) error {
 		return fmt.Errorf("%s.Principal: contains a control character", path)
 	}
 	if rolesByName[k.Role] == public {
-		return fmt.Errorf("%s.Role: %q must be reader or admin", path, k.Role)
+		return fmt.Errorf("%s.Role: %q must be reader, app or admin", path, k.Role)
 	}
 
 	if k.Namespaces != nil && len(k.Namespaces) == 0 && k.User == nil {
@@ -694,12 +694,26 @@ func (a *authenticator) updateKey(c *request, name string, update func(old *apiK
 			return nil, nil, err
 		}
 	}
+	if key != nil && key.Role == "app" {
+		if err := a.checkAppSupported(); err != nil {
+			return nil, nil, err
+		}
+	}
 	cmd := &command{Op: opKey, KeyName: name, NewKey: key}
 	if key != nil && !key.fitsFormat1() {
 		cmd.Op = opGrant
 	}
 	res, err := c.s.propose(c, cmd)
 	return key, res, err
+}
+
+// checkAppSupported refuses the first API key with the role app while a node would treat it as
+// unknown.
+func (a *authenticator) checkAppSupported() error {
+	if slices.ContainsFunc(a.ring.Load().keys, func(k *ringKey) bool { return k.Role == "app" && !k.fromConfig }) {
+		return nil
+	}
+	return a.node.checkMembers(func(status nodeStatus) bool { return status.KnowsApp })
 }
 
 // checkAPIKeyCondition evaluates the conditional headers of a write to an API key, which is nil if

@@ -101,10 +101,11 @@ type role int
 const (
 	public role = iota // no credentials required
 	reader             // read-only
+	app                // a reader whose -rolling instances have a rejected change rolled back
 	admin              // read and write
 )
 
-var rolesByName = map[string]role{"reader": reader, "admin": admin}
+var rolesByName = map[string]role{"reader": reader, "app": app, "admin": admin}
 
 // A scope is the part of the store that a route reads or writes. It determines the namespaces in
 // which the caller must have the route's role.
@@ -349,6 +350,12 @@ type caller struct {
 // cover both: being admin of one namespace and reader of all does not make one admin of all.
 func (k caller) can(need role, ns string) bool {
 	return slices.ContainsFunc(k.grants, func(g grant) bool { return g.role() >= need && g.Namespaces.match(ns) })
+}
+
+// isApp reports whether the caller has exactly the role app in ns. An admin's instances cause no
+// rollback, because nobody chose that when they gave it the role.
+func (k caller) isApp(ns string) bool {
+	return slices.ContainsFunc(k.grants, func(g grant) bool { return g.role() == app && g.Namespaces.match(ns) })
 }
 
 // canEverywhere reports whether the caller has the role in all namespaces, as cluster-wide

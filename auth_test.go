@@ -57,6 +57,8 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/namespaces/{ns}", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}/keys", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS/keys", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}/programs", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS/programs", "", 200},
+	{"GET", "/api/v1/rollouts", "1111 ++ +3 +3 ++", "/api/v1/rollouts?namespace=NS", "", 200},
+	{"POST", "/api/v1/rollouts", "1111 ++ ++ ++ ++", "/api/v1/rollouts", "{}", 400},
 	{"GET", "/api/v1/programs", "1111 ++ ++ ++ ++", "/api/v1/programs", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}/readers", "1111 3+ 33 +3 +3", "/api/v1/namespaces/NS/readers", "", 200},
 	{"GET", "/api/v1/readers", "1111 3+ 33 ++ ++", "/api/v1/readers", "", 200},

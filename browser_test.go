@@ -987,7 +987,7 @@ func TestConsoleUnknownOutcome(t *testing.T) {
 	var deliver atomic.Bool
 	proxy := newNodeProxy(t, n)
 	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isMutatingRequest(r.Method, r.URL.Query()) {
+		if !isMutatingRequest(r) {
 			proxy.ServeHTTP(w, r)
 			return
 		}

@@ -742,15 +742,6 @@ func (c *cli) annotateError(err error) error {
 	return err
 }
 
-// normalizeComment collapses whitespace and truncates a comment to the audit log's limit.
-func normalizeComment(s string) string {
-	s = strings.Join(strings.Fields(s), " ")
-	if runes := []rune(s); len(runes) > maxCommentLen {
-		s = string(runes[:maxCommentLen-1]) + "…"
-	}
-	return s
-}
-
 // fetchKeys returns the keys of a namespace. The set is empty after an error.
 func (c *cli) fetchKeys(ctx context.Context, ref reference, level consistency) (keySet, error) {
 	keys, err := c.listKeyNames(ctx, ref, level)

@@ -93,6 +93,9 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 	}
 
 	for i, p := range pending {
+		if err := c.checkReversible(p.differences); err != nil {
+			return fmt.Errorf("%s: %w", p.ns, err)
+		}
 		if pending[i].programs, err = c.programsBeforeChange(ctx, p.ns); err != nil {
 			return fmt.Errorf("%s: %w", p.ns, err)
 		}

@@ -27,7 +27,7 @@ func (c *statusCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.json, "json", false, "print the status as one line of JSON")
 }
 
-// run exits with 1 unless every node is healthy. Neither of its requests needs a quorum.
+// run exits with 1 unless every node is healthy. None of its requests needs a quorum.
 func (c *statusCmd) run(ctx context.Context, _ []string) error {
 	user, err := c.whoami(ctx)
 	if err != nil {
@@ -44,6 +44,8 @@ func (c *statusCmd) run(ctx context.Context, _ []string) error {
 	} else {
 		err = report.print()
 	}
+	// The exit status is about the nodes, and scripts that upgrade them rely on that.
+	c.warnAboutRollouts(ctx, "", rolloutState.needsAttention)
 	if err != nil || report.Healthy {
 		return err
 	}

@@ -30,7 +30,7 @@ type keyCmd struct {
 func (c *keyCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.forNamespace, "for", "", "list the API keys with access to this `namespace`")
 	f.BoolVar(&c.json, "json", false, "list each API key as a line of JSON")
-	f.StringVar(&c.role, "role", "reader", "`role` of the API key: reader (the default for a new key) or admin")
+	f.StringVar(&c.role, "role", "reader", "`role` of the API key: reader (the default for a new key), app or admin")
 	f.Func("expires", "expire at this `time`: "+expiryExamples(time.Now()), func(text string) (err error) {
 		c.expires, err = parseExpiry(text, time.Now())
 		return err

@@ -1,5 +1,5 @@
 // This file reports how a change rolls out to the programs that run with a namespace. It implements
-// -wait and -rollback, the preview of restarts on a terminal, and "confman programs".
+// -wait, the preview of restarts on a terminal, and "confman programs".
 
 package main
 
@@ -11,10 +11,8 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 )
 
@@ -45,6 +43,7 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 	if len(unread) > 0 {
 		warnf("the list may be incomplete: %s", sanitize(unreadNodesMessage(unread)))
 	}
+	defer c.warnAboutRollouts(ctx, ns, func(s rolloutState) bool { return s != rolloutComplete })
 	if len(programs) == 0 {
 		warnf(`no programs are running with %[1]s; start one with "confman run %[1]s -- COMMAND"`, ns)
 		return nil
@@ -52,12 +51,34 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 	if c.json {
 		return printJSONLines(programs...)
 	}
-	w := newTable("PROGRAM\tREVISION\tSTATE\tSINCE\tACTOR")
+	heading, names, sharesName := "PROGRAM\tREVISION\tSTATE\tSINCE\tACTOR", map[string]bool{}, false
 	for _, p := range programs {
-		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n",
+		sharesName, names[p.Name] = sharesName || names[p.Name] && p.PID != 0, true
+	}
+	if sharesName {
+		heading += "\tPID"
+	}
+	w := newTable(heading)
+	for _, p := range programs {
+		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s",
 			sanitize(p.Name), ns, p.Revision, sanitize(p.describeState()), formatAge(time.Since(p.Since)), p.Actor)
+		if sharesName && p.PID != 0 {
+			fmt.Fprintf(w, "\t%d", p.PID)
+		}
+		fmt.Fprintln(w)
 	}
 	return w.Flush()
+}
+
+// warnAboutRollouts prints the leader's verdicts that have a matching state, for one namespace or for
+// all. It prints nothing if there is no leader, which the caller's own output shows.
+func (c *cli) warnAboutRollouts(ctx context.Context, ns string, matches func(rolloutState) bool) {
+	verdicts, _ := c.listRollouts(ctx, ns, 0)
+	for _, v := range verdicts.Items {
+		if matches(v.State) {
+			warnf("the %s", sanitize(v.String()))
+		}
+	}
 }
 
 // programsBeforeChange lists the programs that a change to ns will affect. It returns nil unless
@@ -115,6 +136,12 @@ type release struct {
 // makeChange submits a write and finishes the change. review may print, or amend the result, before
 // that is printed. before is the result of programsBeforeChange.
 func (c *cli) makeChange(ctx context.Context, w writeRequest, before []runningProgram, review func(*writeResult) error) error {
+	if c.rollback && (!w.isBatch() || slices.ContainsFunc(w.changes, change.isSecret)) {
+		preview, err := c.preview(ctx, w)
+		if err = cmp.Or(err, c.checkReversible(preview.Items)); err != nil {
+			return err
+		}
+	}
 	ctx, stop := c.catchInterrupt(ctx)
 	defer stop()
 	result, err := c.submit(context.WithoutCancel(ctx), w) // an abandoned write could still commit
@@ -149,28 +176,6 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 	return observer.followRollouts(ctx, []release{{ns, current.Revision, before}})
 }
 
-var errInterrupted = errors.New("interrupted before the rollout was complete")
-
-// catchInterrupt returns a context that, with -rollback, ends at the first SIGINT or SIGTERM. A
-// second signal then ends the process as usual. Call it after any prompt, and before the write.
-func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.CancelFunc) {
-	if !c.rollback {
-		return ctx, func() {}
-	}
-	signals := []os.Signal{syscall.SIGTERM}
-	if !signal.Ignored(os.Interrupt) {
-		signals = append(signals, os.Interrupt)
-	}
-	caught, stopCatching := signal.NotifyContext(ctx, signals...)
-	ctx, cancel := context.WithCancel(ctx)
-	stopWaiting := context.AfterFunc(caught, func() {
-		stopCatching()
-		warnf("interrupted; rolling back any change, which another signal would prevent")
-		cancel()
-	})
-	return ctx, func() { stopWaiting(); stopCatching(); cancel() }
-}
-
 // followRollouts waits for releases, which are in the order written, and reports the outcome. They
 // succeed or are rolled back together. ctx is from catchInterrupt.
 func (c *cli) followRollouts(ctx context.Context, releases []release) error {
@@ -202,16 +207,26 @@ func (c *cli) followRollouts(ctx context.Context, releases []release) error {
 	}
 
 	failure := errors.New(sanitize(attribution(rollouts) + strings.Join(failures, "; ")))
+	var byLeader []string
+	for i, r := range rollouts {
+		if text := r.leaderRollback(releases[i]); text != "" {
+			byLeader = append(byLeader, releasePrefix(releases, i)+text)
+		}
+	}
 	switch {
 	case c.rollback && slices.ContainsFunc(rollouts, rollout.isUnsuccessful),
 		c.revert != "" && slices.ContainsFunc(rollouts, rollout.isHarmful):
-		return c.rollBack(ctx, releases, failure)
+		return c.rollBackRollouts(ctx, releases, rollouts, failure)
+	case byLeader != nil:
+		return fmt.Errorf("%w; %s", failure, strings.Join(byLeader, "; "))
+	case slices.ContainsFunc(rollouts, func(r rollout) bool { return r.replacedIn != 0 }):
+		return failure
+	case c.rollback:
+		return fmt.Errorf("%w; not rolled back, because no instance that was healthy has failed", failure)
 	case slices.ContainsFunc(rollouts, rollout.hasExited):
 		return fmt.Errorf(`%w; "confman run" does not restart an application that exits with 0`, failure)
 	case hasFailed:
 		return fmt.Errorf("%w; failed instances keep their previous settings", failure)
-	case c.rollback:
-		return fmt.Errorf("%w; not rolled back, because the instances that remain have not failed", failure)
 	}
 	return failure
 }
@@ -227,76 +242,24 @@ func releasePrefix(releases []release, i int) string {
 // attribution names the API keys whose reports a failure rests on. Any reader can send a report, so
 // this precedes their text, where truncation of the audit comment cannot remove it.
 func attribution(rollouts []rollout) string {
-	var failed, others []string
+	var failed []runningProgram
 	for _, r := range rollouts {
-		for _, p := range r.failed {
-			failed = append(failed, p.Actor)
-		}
-		for _, p := range slices.Concat(r.gone, r.pending) {
-			others = append(others, p.Actor)
-		}
+		failed = append(failed, r.failed...)
 	}
-	actors := failed
-	if actors == nil {
-		actors = others
-	}
-	if actors == nil {
+	if failed == nil {
 		return ""
 	}
+	return "reported by " + apiKeysOf(failed) + ": "
+}
+
+// apiKeysOf names the principals of programs.
+func apiKeysOf(programs []runningProgram) string {
+	var actors []string
+	for _, p := range programs {
+		actors = append(actors, p.Actor)
+	}
 	slices.Sort(actors)
-	return "reported by API key " + strings.Join(slices.Compact(actors), ", ") + ": "
-}
-
-// rollBack undoes releases, last first, and returns cause together with the outcome for each.
-func (c *cli) rollBack(ctx context.Context, releases []release, cause error) error {
-	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
-	undo := *c
-	undo.revert, undo.comment = "", normalizeComment("Rolled back: "+cause.Error())
-	var outcomes []string
-	var postponed []int
-	attempt := func(i int, mayPostpone bool) {
-		w := writeRequest{ns: releases[i].ns, replace: true, undo: fmt.Sprint(releases[i].revision)}
-		result, err := undo.submit(ctx, w)
-		if mayPostpone && errors.Is(err, errInvalidValue) {
-			postponed = append(postponed, i)
-			return
-		}
-		printNotes(result.Notes)
-		outcomes = append(outcomes, releasePrefix(releases, i)+c.describeRollback(releases[i], result, err))
-	}
-	// Old values may violate the rules in an earlier release until that is undone too.
-	for i := range slices.Backward(releases) {
-		attempt(i, i > 0)
-	}
-	for _, i := range postponed {
-		attempt(i, false)
-	}
-
-	separator := "; "
-	if len(releases) > 1 {
-		separator = "\n"
-	}
-	return fmt.Errorf("%w%s", cause, strings.Join(slices.Insert(outcomes, 0, ""), separator))
-}
-
-// describeRollback describes the result of undoing a release.
-func (c *cli) describeRollback(r release, result writeResult, err error) string {
-	switch {
-	case err != nil && c.revert != "":
-		return fmt.Sprintf("rollback failed, so the change stays until its scheduled revert: %v", err)
-	case err != nil:
-		return fmt.Sprintf(`rollback failed: %v; run "confman undo %s %d"`, err, r.ns, r.revision)
-	case result.Changed == 0 && len(result.Left) == 0 && c.revert != "":
-		return "the change stays until its scheduled revert"
-	case result.Changed == 0 && len(result.Left) == 0: // the server's notes say why
-		return "nothing was rolled back"
-	case result.Changed == 0:
-		return "nothing was rolled back, because the keys have been modified since"
-	case len(result.Left) > 0:
-		return fmt.Sprintf("rolled back in revision %d, except for keys modified since: %s",
-			result.Revision, strings.Join(result.Left, ", "))
-	}
-	return fmt.Sprintf("rolled back in revision %d", result.Revision)
+	return "API key " + strings.Join(slices.Compact(actors), ", ")
 }
 
 // waitForRollouts polls until every program runs with its release, one fails, or -wait expires. It
@@ -335,11 +298,16 @@ func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollou
 		}
 		wasGone = gone
 		mayReturn := gone > 0 && time.Since(graceStart) < gracePeriod
-		if slices.ContainsFunc(rollouts, rollout.hasFailed) || !inProgress && !mayReturn || time.Now().After(deadline) {
+		// A rollback depends on how the healthy programs fare.
+		hasFailed := slices.ContainsFunc(rollouts, rollout.hasFailedAnew) || !c.rollback && slices.ContainsFunc(rollouts, rollout.hasFailed)
+		if hasFailed || !inProgress && !mayReturn || time.Now().After(deadline) {
 			return rollouts, nil
 		}
 	}
 }
+
+// absenceGrace is how long an unread node may delay a rollout.
+const absenceGrace = 30 * time.Second
 
 // unreadNodes holds, for each node that cannot list its programs, since when that has been so.
 type unreadNodes map[string]time.Time
@@ -367,7 +335,7 @@ func ignoreDeadNodes(rollouts []rollout, unread unreadNodes, now time.Time) unre
 	}
 	unread = unread.next(nodes, now)
 	for i, r := range rollouts {
-		if len(r.running) == r.total() && len(unread.recent(now)) == 0 {
+		if r.unreadNodes != nil && len(r.running) == r.total() && len(unread.recent(now)) == 0 {
 			rollouts[i].unreadNodes, rollouts[i].ignoredNodes = nil, r.unreadNodes
 		}
 	}
@@ -383,16 +351,45 @@ func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts [
 		if err != nil && !noNamespace {
 			return nil, err
 		}
-		r := newRollout(programs, rel.before, rel.revision)
-		r.unreadNodes = unread
-		rollouts = append(rollouts, r)
+		verdicts, err := c.listRollouts(ctx, rel.ns, rel.revision)
+		if err != nil && err != errOldServer {
+			return nil, err
+		}
+		rollouts = append(rollouts, rel.judge(programs, unread, verdicts, err == nil))
 	}
 	return rollouts, nil
 }
 
-// A rollout groups the programs of a namespace by their progress towards one revision.
-// console/rollout.js applies the same rules, and testdata/rollouts.json tests both.
+// judge combines the leader's verdicts on -rolling groups with the reports of other programs.
+// hasVerdicts is false for a server of the previous release.
+func (rel release) judge(programs []runningProgram, unread []string, verdicts rolloutList, hasVerdicts bool) rollout {
+	lacksVerdict := hasVerdicts && !verdicts.Known && slices.ContainsFunc(slices.Concat(rel.before, programs), runningProgram.isRolling)
+	others := func(all []runningProgram) []runningProgram {
+		return slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool {
+			isMember := func(g rolloutVerdict) bool { return g.Actor == p.Actor && strings.HasPrefix(p.ID, g.IDPrefix) }
+			return lacksVerdict && p.isRolling() || slices.ContainsFunc(verdicts.Items, isMember)
+		})
+	}
+	r := newRollout(others(programs), others(rel.before), rel.revision)
+	r.groups, r.lacksVerdict, r.unreadNodes = verdicts.Items, lacksVerdict, unread
+	if len(r.groups) > 0 && r.total() == 0 { // the leader hears from every instance
+		r.unreadNodes, r.ignoredNodes = nil, unread
+	}
+	isReplaced := func(p runningProgram) bool { return verdicts.ReplacedIn != 0 && p.Revision >= verdicts.ReplacedIn }
+	if slices.ContainsFunc(r.running, isReplaced) || r.groupsWith(changeReplaced) != nil {
+		r.replacedIn = verdicts.ReplacedIn
+	}
+	return r
+}
+
+// A rollout is the progress of a namespace's programs towards one revision. The leader judges those
+// with -rolling. For the others, console/rollout.js applies the same rules, and
+// testdata/rollouts.json tests both.
 type rollout struct {
+	groups       []rolloutVerdict // their instances are in none of the lists
+	lacksVerdict bool             // there are groups, but no leader that knows them
+	replacedIn   uint64           // set if a program runs this later revision, which has overwritten the change
+
 	running      []runningProgram // have passed probation with the revision
 	failed       []runningProgram
 	gone         []runningProgram // have disappeared since the change, with no replacement
@@ -404,7 +401,7 @@ type rollout struct {
 
 	broken []runningProgram // those of failed that were healthy before the change
 	ailing []runningProgram // those of failed that had failed before it too
-	lost   []runningProgram // those of gone that were healthy, and whose command has no instance left
+	lost   []runningProgram // those of gone that were healthy, and whose application has no instance left
 }
 
 // newRollout classifies programs. before lists those that were running before the revision.
@@ -440,19 +437,19 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 		if p.State == stateNextStart {
 			continue
 		}
-		remains[p.command()] = true
+		remains[p.application()] = true
 		if !slices.ContainsFunc(before, p.sameRun) {
-			replacements[p.command()]++
+			replacements[p.application()]++
 		}
 	}
 	for _, p := range before {
 		switch {
 		case p.State == stateNextStart || slices.ContainsFunc(programs, p.sameRun):
-		case replacements[p.command()] > 0:
-			replacements[p.command()]--
+		case replacements[p.application()] > 0:
+			replacements[p.application()]--
 		default:
 			r.gone = append(r.gone, p)
-			if p.State != stateFailed && !remains[p.command()] {
+			if p.State != stateFailed && !remains[p.application()] {
 				r.lost = append(r.lost, p)
 			}
 		}
@@ -460,68 +457,129 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 	return r
 }
 
-func (r rollout) hasFailed() bool { return r.failed != nil }
+// groupsWith returns the groups in which the change has one of the given outcomes.
+func (r rollout) groupsWith(outcomes ...changeOutcome) (groups []rolloutVerdict) {
+	for _, g := range r.groups {
+		if slices.Contains(outcomes, g.Outcome) {
+			groups = append(groups, g)
+		}
+	}
+	return groups
+}
+
+func (r rollout) hasFailed() bool { return r.failed != nil || r.groupsWith(changeFailed) != nil }
+
+// hasFailedAnew is like hasFailed, but ignores the programs that were failing before the change.
+func (r rollout) hasFailedAnew() bool {
+	return len(r.failed) > len(r.ailing) || r.groupsWith(changeFailed) != nil
+}
 
 // hasExited reports whether a failed program has stopped, instead of using its previous settings.
 func (r rollout) hasExited() bool {
 	return slices.ContainsFunc(r.failed, func(p runningProgram) bool { return p.Reason == reasonExited })
 }
 
+// isPending reports whether a program or a group has yet to pass or fail.
+func (r rollout) isPending() bool {
+	return r.pending != nil || len(r.unreadNodes) > 0 || r.lacksVerdict || r.groupsWith(changePending) != nil
+}
+
 // isInProgress reports whether a program may still pick up the revision before the deadline.
 func (r rollout) isInProgress(deadline time.Time) bool {
 	dueInTime := func(p runningProgram) bool { return p.Until == nil || !p.Until.After(deadline) }
-	return r.pending != nil || len(r.unreadNodes) > 0 || slices.ContainsFunc(r.waiting, dueInTime)
+	return r.isPending() || r.groupsWith(changeInconclusive) != nil || slices.ContainsFunc(r.waiting, dueInTime)
 }
 
 // isHarmful reports whether the change took down something that was healthy. A program that seems
 // lost may be connected to an unread node.
 func (r rollout) isHarmful() bool {
-	return r.broken != nil || r.lost != nil && len(r.unreadNodes) == 0
+	return r.broken != nil || r.groupsWith(changeFailed) != nil || r.lost != nil && len(r.unreadNodes) == 0
 }
 
 // isUnsuccessful reports whether a wait that ends in this state has failed or timed out. Replicas
 // come and go for other reasons, so a disappearance counts only if no instance remains.
-func (r rollout) isUnsuccessful() bool {
-	return r.failed != nil || r.lost != nil || r.pending != nil || len(r.unreadNodes) > 0
-}
+func (r rollout) isUnsuccessful() bool { return r.hasFailedAnew() || r.lost != nil || r.isPending() }
 
-// total counts the programs that should pick up the revision.
+// total counts the programs outside groups that should pick up the revision.
 func (r rollout) total() int {
 	return len(r.running) + len(r.failed) + len(r.gone) + len(r.pending) + len(r.waiting)
 }
 
 func (r rollout) progress() string {
-	return fmt.Sprintf("%d of %d programs up to date", len(r.running), r.total())
+	passed, total := len(r.running), r.total()
+	for _, g := range r.groups {
+		if total += g.Size; g.Outcome == changePassed { // g.Passed may be about a later change
+			passed += g.Size
+		} else {
+			passed += g.Passed
+		}
+	}
+	return fmt.Sprintf("%d of %d programs up to date", passed, total)
 }
 
 // failure describes the programs that should have the revision by now but do not. It returns "" if
 // there are none.
 func (r rollout) failure() string {
-	if r.failed != nil { // the wait ended early, so the other programs prove nothing
-		states := strings.Join(formatProgramStates(r.failed, " "), ", ")
-		return strings.Join(append(labelPrograms("already failing before the change", r.ailing), states), "; ")
+	var reasons []string
+	if r.hasFailed() { // the wait may have ended early, so the other programs prove nothing
+		for _, g := range r.groupsWith(changeFailed) {
+			reasons = append(reasons, g.describeFailure())
+		}
+		if r.failed != nil {
+			reasons = append(reasons, labelPrograms("already failing before the change", withPIDs(r.ailing))...)
+			reasons = append(reasons, strings.Join(formatProgramStates(withPIDs(r.failed), " "), ", "))
+		}
+		return strings.Join(reasons, "; ")
 	}
-	reasons := append(labelPrograms("gone", r.gone), labelPrograms("pending", r.pending)...)
-	queued := slices.DeleteFunc(slices.Clone(r.pending), func(p runningProgram) bool { return p.State != stateWaiting || p.Reason == "" })
+	if r.replacedIn != 0 {
+		return fmt.Sprintf("the change was overwritten or undone in revision %d, so the instances do not run it", r.replacedIn)
+	}
+
+	if unfinished := slices.Concat(r.gone, r.pending); unfinished != nil {
+		reasons = slices.Concat([]string{"not done for " + apiKeysOf(unfinished)},
+			labelPrograms("gone", withPIDs(r.gone)), labelPrograms("pending", withPIDs(r.pending)))
+	}
+	queued := slices.DeleteFunc(withPIDs(r.pending), func(p runningProgram) bool { return p.State != stateWaiting || p.Reason == "" })
 	reasons = append(reasons, formatProgramStates(queued, " is ")...)
+	for _, g := range r.groupsWith(changePending, changeInconclusive, changePartial) {
+		if g.Outcome == changePartial && g.Reason == "" {
+			reasons = append(reasons, fmt.Sprintf(`the %s has instances that fail their probe; see "confman programs"`, g.subject()))
+		} else {
+			reasons = append(reasons, "the "+g.String())
+		}
+	}
+	if r.lacksVerdict {
+		reasons = append(reasons, "no leader has a verdict on the -rolling instances")
+	}
 	if len(r.unreadNodes) > 0 {
 		reasons = append(reasons, unreadNodesMessage(r.unreadNodes))
 	}
 	if len(reasons) == 0 {
 		return ""
 	}
-	reasons = append(reasons, formatProgramStates(r.waiting, " is ")...)
+	reasons = append(reasons, formatProgramStates(withPIDs(r.waiting), " is ")...)
 	progress := r.progress()
-	if r.pending != nil || len(r.unreadNodes) > 0 {
+	if r.isPending() || r.groupsWith(changeInconclusive) != nil {
 		progress = "-wait expired with " + progress
 	}
 	return progress + "; " + strings.Join(reasons, "; ")
 }
 
+// describeFailure describes the last failure of a group, which a later rollout may have followed.
+func (v rolloutVerdict) describeFailure() string {
+	if v.State == rolloutFailed && v.Reason == v.LastFailure {
+		if !slices.ContainsFunc(v.Layers, func(l layerVerdict) bool { return l.RollsBack }) {
+			v.Kept = "" // nobody expects the leader to
+		}
+		return "the " + v.String()
+	}
+	return fmt.Sprintf("the %s failed: %s%s", v.subject(), v.LastFailure, v.details())
+}
+
 // success describes a rollout that has not failed.
 func (r rollout) success(ns string) string {
 	var parts []string
-	if len(r.running)+len(r.waiting) > 0 {
+	if len(r.running)+len(r.waiting)+len(r.groups) > 0 {
 		parts = append([]string{r.progress()}, formatProgramStates(r.waiting, " is ")...)
 	}
 	parts = append(parts, labelPrograms(nextStartLabel, r.deferred)...)
@@ -530,16 +588,43 @@ func (r rollout) success(ns string) string {
 
 // warnUnchecked warns about what a successful rollout does not prove.
 func (r rollout) warnUnchecked(ns string) {
-	if r.total()+len(r.deferred) == 0 {
+	if r.total()+len(r.deferred)+len(r.groups) == 0 {
 		warnf("no application reported on %s, so nothing checked the change; if one should have, it may be down", ns)
 	}
 	if len(r.ignoredNodes) > 0 {
-		warnf("%s; ignoring that after %v", sanitize(unreadNodesMessage(r.ignoredNodes)), absenceGrace)
+		warnf("%s; assuming that they have moved to other nodes", sanitize(unreadNodesMessage(r.ignoredNodes)))
 	}
-	noted := slices.DeleteFunc(slices.Clone(r.running), func(p runningProgram) bool { return p.State != stateRunning || p.Reason == "" })
+	for _, p := range r.deferred {
+		if p.isSyncedObject() {
+			warnf("%s", sanitize(strings.TrimSuffix("nothing checked the change in "+p.Name+": "+p.Reason, ": ")))
+		}
+	}
+	noted := slices.DeleteFunc(withPIDs(r.running), func(p runningProgram) bool { return p.State != stateRunning || p.Reason == "" })
 	for _, phrase := range formatProgramStates(noted, " is ") {
 		warnf("%s", sanitize(phrase))
 	}
+
+	var unprobed []string
+	if programs := slices.DeleteFunc(withPIDs(r.running), func(p runningProgram) bool { return !p.Unprobed }); len(programs) > 0 {
+		unprobed = append(unprobed, formatProgramNames(programs))
+	}
+	for _, g := range r.groups {
+		if g.Unprobed > 0 {
+			unprobed = append(unprobed, fmt.Sprintf("%d of %d instances of %s", g.Unprobed, g.Size, g.Command))
+		}
+	}
+	if unprobed != nil {
+		warnf("without -probe, only a crash would have shown a bad change: %s", sanitize(strings.Join(unprobed, ", ")))
+	}
+}
+
+// withPIDs returns a copy of programs in which the names tell apart the instances on one host.
+func withPIDs(programs []runningProgram) []runningProgram {
+	programs = slices.Clone(programs)
+	for i, p := range programs {
+		programs[i].Name = instanceName(p.Name, p.PID)
+	}
+	return programs
 }
 
 const nextStartLabel = "at next start"
@@ -592,10 +677,11 @@ func (p runningProgram) sameRun(other runningProgram) bool {
 	return p.ID == other.ID && p.Actor == other.Actor
 }
 
-// command returns the program's name without the host.
-func (p runningProgram) command() string {
+// application identifies the instances with one principal, command and list of layers. The layers
+// are part of the start of an ID; see groupPrefix.
+func (p runningProgram) application() string {
 	command, _, _ := strings.Cut(p.Name, "@")
-	return command
+	return p.Actor + "\x00" + command + "\x00" + p.ID[:strings.Index(p.ID, "-")+1]
 }
 
 // isSyncedObject reports whether "confman sync" sent the report. "confman run" sends a base name.

@@ -3,7 +3,10 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -53,19 +56,94 @@ func TestRolloutTally(t *testing.T) {
 	}
 }
 
-// TestRolloutFailure checks that a failure is not blamed on the change alone if it has another cause.
+// parsePrograms builds reports from words such as "a:running:5". The number is the revision, or
+// "revision/seen". In "a.web", web stands for the command and the layers.
+func parsePrograms(text string) (programs []runningProgram) {
+	for word := range strings.FieldsSeq(text) {
+		parts := strings.Split(word, ":")
+		name, application, _ := strings.Cut(parts[0], ".")
+		revision, seen, _ := strings.Cut(parts[2], "/")
+		p := runningProgram{programReport{ID: application + "-" + name, Name: "node@" + name, State: parts[1]}, "app"}
+		p.Revision, _ = strconv.ParseUint(revision, 10, 64)
+		p.Seen, _ = strconv.ParseUint(cmp.Or(seen, revision), 10, 64)
+		programs = append(programs, p)
+	}
+	return programs
+}
+
+// TestRolloutFailure checks how a failure of revision 2 is described, and whether -rollback undoes it.
 func TestRolloutFailure(t *testing.T) {
 	t.Parallel()
-	for _, test := range [][3]string{
-		{"a:running:1", "a:failed:1/2", "a failed"},
-		{"", "a:failed:1/2", "a failed"},
-		{"a:failed:0/1", "a:failed:0/2", "already failing before the change: a; a failed"},
-		{"a:running:1", "a:starting:2", "-wait expired with 0 of 1 programs up to date; pending: a"},
-		{"a:running:1", "", "0 of 1 programs up to date; gone: a"},
+	const rolling = ".r0123456789ab"
+	group := func(outcome changeOutcome) rolloutList {
+		verdict := rolloutVerdict{Actor: "app", Command: "node", IDPrefix: rolling[1:] + "-", Size: 2, State: rolloutInProgress, Outcome: outcome}
+		return rolloutList{Known: true, Items: []rolloutVerdict{verdict}}
+	}
+	for _, test := range []struct {
+		before, after string
+		verdicts      rolloutList
+		want          string
+		rollsBack     bool
+	}{
+		{before: "a:running:1", after: "a:failed:1/2", want: "^node@a failed$", rollsBack: true},
+		{after: "a:failed:1/2", want: "^node@a failed$", rollsBack: true},
+		{before: "a:failed:0/1", after: "a:failed:0/2", want: "^already failing before the change: node@a"},
+		{before: "a:failed:0/1 b:running:1", after: "a:failed:0/2 b:failed:1/2", want: "node@a, node@b failed", rollsBack: true},
+		{before: "a:running:1", after: "a:starting:2", want: "^-wait expired with 0 of 1 .*API key app; pending: node@a$", rollsBack: true},
+		{before: "a:running:1", want: "^0 of 1 .*gone: node@a$", rollsBack: true},
+		{before: "a:running:1 b:running:1", after: "b:running:2", want: "gone: node@a$"},
+		{before: "a.web:running:1 b.api:running:1", after: "b.api:running:2", want: "gone: node@a$", rollsBack: true},
+		{before: "a.web:running:1", after: "b.api:running:2", want: "gone: node@a$", rollsBack: true},
+		{before: "a:running:1", after: "a:running:3", want: "^$"},
+		{before: "a:running:1", after: "a:running:3", verdicts: rolloutList{ReplacedIn: 3}, want: "undone in revision 3"},
+
+		// The reports of a group do not count.
+		{before: "a" + rolling + ":running:1", after: "b" + rolling + ":failed:1/2", verdicts: group(changePassed), want: "^$"},
+		{after: "a" + rolling + ":running:2", verdicts: group(changePending), want: "^-wait expired", rollsBack: true},
+		{after: "a" + rolling + ":running:2", verdicts: group(changeFailed), want: "node .* failed", rollsBack: true},
+		{verdicts: group(changePartial), want: "fail their probe"},
+		{verdicts: group(changeInconclusive), want: "^-wait expired"},
+		{after: "a" + rolling + ":running:2", want: "no leader has a verdict", rollsBack: true},
+		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone: node@a$", rollsBack: true},
 	} {
-		before, after, want := parseListing(test[0]).programs[0], parseListing(test[1]).programs[0], test[2]
-		if got := newRollout(after, before, 2).failure(); got != want {
-			t.Errorf("%q, then %q: got %q, want %q", test[0], test[1], got, want)
+		r := release{"web", 2, parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts, true)
+		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
+			t.Errorf("%+v: got %q, and a rollback: %v", test, got, r.isUnsuccessful())
 		}
+		if blames := attribution([]rollout{r}) != ""; blames != (r.failed != nil) {
+			t.Errorf("%+v: got the attribution %q", test, attribution([]rollout{r}))
+		}
+	}
+}
+
+// TestRollbackRestoresPassedValue checks that the second of two bad changes does not restore the first.
+func TestRollbackRestoresPassedValue(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rollback-overlap"
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, adminKey, n)
+	svc := s.startService("-healthy", "1h", ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "unproven")
+	svc.waitForNote("unproven")
+	n.waitForState(t, ns, stateStarting)
+	code, _, stderr := s.run("", "set", ns, "LEVEL=bad", "-wait", "2m", "-rollback")
+	if got := n.get(t, ns, "LEVEL").Value; code != 1 || got != "1" || !strings.Contains(stderr, "rolled back in") {
+		t.Errorf("got status %d, %q and LEVEL=%s; want a rollback to 1", code, stderr, got)
+	}
+}
+
+// TestRollbackRefusesNewSecret checks that -rollback refuses a change that it could undo only in part.
+func TestRollbackRefusesNewSecret(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rollback-encrypts"
+	n.patch(t, ns, `{"DB_USER":"a","DB_PASSWORD":"old"}`)
+	s := newShell(t, adminKey, n)
+	code, _, stderr := s.run("new", "set", ns, "DB_USER=b", "-secret", "DB_PASSWORD", "-wait", "30s", "-rollback")
+	if got := n.get(t, ns, "DB_USER").Value; code != 1 || got != "a" || !strings.Contains(stderr, "DB_PASSWORD to plaintext") {
+		t.Errorf("got status %d, %q and DB_USER=%s; want a refusal", code, stderr, got)
+	}
+	if code, _, stderr := s.run("new", "set", ns, "DB_USER=b", "-secret", "TOKEN", "-wait", "30s", "-rollback"); code != 0 {
+		t.Errorf("for a new key: got status %d, %q", code, stderr)
 	}
 }

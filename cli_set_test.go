@@ -546,7 +546,7 @@ func newWriteProxy(t *testing.T, n *node, isPrevious bool, before func()) *node 
 			r.URL.Path = "/api/v1/unknown"
 		case isPrevious && r.URL.Query().Has("variable"):
 			r.URL.RawQuery += "&unknown"
-		case isMutatingRequest(r.Method, r.URL.Query()):
+		case isMutatingRequest(r):
 			before()
 		}
 	})

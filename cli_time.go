@@ -225,9 +225,6 @@ func parseArgReference(arg string, now time.Time) (ref reference, err error) {
 	return reference{ns, when}, err
 }
 
-// references are namespaces that are merged in order, written as common,web@friday.
-type references []reference
-
 func parseArgReferences(arg string, now time.Time) (refs references, err error) {
 	for part := range strings.SplitSeq(arg, ",") {
 		ref, err := parseArgReference(part, now)
@@ -237,14 +234,6 @@ func parseArgReferences(arg string, now time.Time) (refs references, err error) 
 		refs = append(refs, ref)
 	}
 	return refs, nil
-}
-
-func (refs references) String() string {
-	var parts []string
-	for _, ref := range refs {
-		parts = append(parts, ref.String())
-	}
-	return strings.Join(parts, ",")
 }
 
 // formatRemaining rounds a duration to one unit, as in "6 minutes" or "90 days".

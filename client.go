@@ -134,7 +134,7 @@ func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readO
 		for _, text := range page.Items {
 			var e entry
 			if err := json.Unmarshal(text, &e); err != nil {
-				return namespaceData{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
+				return namespaceData{}, c.unusableResponse(ref, err)
 			}
 			d.entries[e.Key], d.texts = e, append(d.texts, text)
 		}
@@ -187,7 +187,7 @@ func (c *apiClient) readEntryPage(ctx context.Context, ref reference, cursor str
 		return page, version, errUnchanged
 	}
 	if page, err = decodeResponse[listPage[jsontext.Value]](resp, nil); err != nil && resp.status == http.StatusOK {
-		return page, version, fmt.Errorf("parse the settings of %s: %w", ref, err)
+		return page, version, c.unusableResponse(ref, err)
 	}
 	version = parseNamespaceVersion(resp.header)
 	needsETag := opts.noRetry || cursor != "" // to detect a change
@@ -196,6 +196,12 @@ func (c *apiClient) readEntryPage(ctx context.Context, ref reference, cursor str
 			c.urls[0], resp.status)
 	}
 	return page, version, nil
+}
+
+// unusableResponse reports settings that cannot be parsed. A retry goes to the next node.
+func (c *apiClient) unusableResponse(ref reference, cause error) error {
+	defer c.skipNode()
+	return unreachablef("cannot parse the settings of %s from %s: %v", ref, c.urls[0], cause)
 }
 
 // getVersion resolves a reference without transferring its settings.
@@ -621,6 +627,36 @@ func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uin
 	req.header.Set("Confman-Min-Revision", strconv.FormatUint(minRevision, 10))
 	programs, gaps, err := listMerged[runningProgram](ctx, c, req, allowStale)
 	return programs, gaps.UnreadNodes, err
+}
+
+// listRollouts returns the leader's verdicts on the groups with the layer ns, or on all if it is
+// empty. Unless revision is 0, they include its outcome. An older server has none.
+func (c *apiClient) listRollouts(ctx context.Context, ns string, revision uint64) (rolloutList, error) {
+	req := newGetRequest(rolloutsPath)
+	req.setParam("namespace", ns)
+	if revision != 0 {
+		req.query.Set("revision", strconv.FormatUint(revision, 10))
+	}
+	req.patience = probeTimeout
+	list, err := decodeResponse[rolloutList](c.do(ctx, req))
+	if isNotFound(err) {
+		return rolloutList{}, errOldServer
+	}
+	return list, err
+}
+
+// checkIn sends the status of a -rolling instance. During an upgrade, only some nodes know the route.
+func (c *apiClient) checkIn(ctx context.Context, in checkIn) (response checkInResponse, err error) {
+	req := newRequest(http.MethodPost, rolloutsPath)
+	req.header.Set("Content-Type", "application/json")
+	req.body, _ = json.Marshal(in, replaceInvalidUTF8) // cannot fail for these field types
+	for range c.urls {
+		if response, err = decodeResponse[checkInResponse](c.do(ctx, req)); !isNotFound(err) {
+			return response, err
+		}
+		c.skipNode()
+	}
+	return response, errOldServer
 }
 
 // listReaders lists who has read a namespace, or any if ns is empty. by selects principals.

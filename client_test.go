@@ -76,7 +76,7 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 		var writes atomic.Int32
 		proxy := newNodeProxy(t, n)
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if !isMutatingRequest(r.Method, r.URL.Query()) || writes.Add(1) > 1 {
+			if !isMutatingRequest(r) || writes.Add(1) > 1 {
 				proxy.ServeHTTP(w, r)
 				return
 			}

@@ -172,7 +172,7 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 	req.header.Set("X-Correlation-Id", rand.Text())
 	for range 3 {
 		resp, err := c.doWithRetry(ctx, req)
-		if err == nil && isMutatingRequest(req.method, req.query) {
+		if err == nil && req.isMutating() {
 			c.warnIfAmbiguous()
 		}
 		failed, ok := errors.AsType[*apiError](err)
@@ -298,7 +298,7 @@ func (c *apiClient) do(ctx context.Context, req apiRequest) (apiResponse, error)
 	if err != nil {
 		return apiResponse{}, &apiError{
 			status: http.StatusBadGateway, message: err.Error(),
-			outcomeUnknown: isMutatingRequest(req.method, req.query), settleTime: defaultSettleTime,
+			outcomeUnknown: req.isMutating(), settleTime: defaultSettleTime,
 		}
 	}
 	return apiResponse{resp.StatusCode, resp.Header, body}, nil
@@ -328,6 +328,9 @@ func (c *apiClient) send(ctx context.Context, req apiRequest) (*http.Response, e
 	}
 	return nil, unreachableError(strings.Join(failures, "; "))
 }
+
+// skipNode makes the node that has responded last the last to be tried.
+func (c *apiClient) skipNode() { c.urls = slices.Concat(c.urls[1:], c.urls[:1]) }
 
 // nodeContext gives each node but the last half of the remaining time.
 func nodeContext(ctx context.Context, isLast bool) (context.Context, context.CancelFunc) {
@@ -436,7 +439,7 @@ func (c *apiClient) transportError(req *http.Request, base string, err *url.Erro
 	if dropped && strings.HasPrefix(base, "http:") && c.requiresHTTPS(req.Context(), base) {
 		return httpsRequiredError(base) // the server has not read the request
 	}
-	if connected && isMutatingRequest(req.Method, req.URL.Query()) {
+	if connected && isMutatingRequest(req) {
 		return &apiError{message: err.Error(), outcomeUnknown: true, timedOut: err.Timeout(), settleTime: defaultSettleTime}
 	}
 	return unreachablef("cannot reach %s: %v%s%s", base, networkCause(err), connectionHint(err), proxyHint(req))
@@ -466,7 +469,7 @@ func checkResponse(resp *http.Response, base string) error {
 	}
 	message := fmt.Sprintf("%s returned %s without a Confman-Node header; check the address, or look for a proxy or sign-in page%s",
 		base, resp.Status, hint)
-	if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && status < 300 {
+	if isMutatingRequest(resp.Request) && status < 300 {
 		// A proxy may have stripped the header from a node's response.
 		return errors.New(message + "; the change may or may not have been applied")
 	}
@@ -477,9 +480,14 @@ func checkResponse(resp *http.Response, base string) error {
 // balancer or a captive portal.
 func isNodeResponse(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
 
-// isMutatingRequest reports whether a request can change the server's state.
-func isMutatingRequest(method string, query url.Values) bool {
-	return method != http.MethodGet && !query.Has("dry-run")
+// isMutating reports whether a request is a write, which must not be sent twice. A check-in is not.
+func (r apiRequest) isMutating() bool {
+	isCheckIn := r.method == http.MethodPost && strings.HasSuffix(r.path, rolloutsPath)
+	return r.method != http.MethodGet && !r.query.Has("dry-run") && !isCheckIn
+}
+
+func isMutatingRequest(r *http.Request) bool {
+	return apiRequest{method: r.Method, path: r.URL.Path, query: r.URL.Query()}.isMutating()
 }
 
 // An apiError is an error response, or a write whose response was lost.
@@ -507,7 +515,7 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 	if e.status == http.StatusNotFound {
 		e.message += notFoundHint(resp.Request.URL)
 	}
-	isWrite := isMutatingRequest(resp.Request.Method, resp.Request.URL.Query())
+	isWrite := isMutatingRequest(resp.Request)
 	e.outcomeUnknown = isWrite && resp.StatusCode >= 500 && p.Outcome != "not-applied"
 	// With 502 or 503, a proxy reports that it has dropped the request. After its own 504, or a
 	// vendor's equivalent such as 524, the request may still reach a node.

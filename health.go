@@ -15,6 +15,7 @@ import (
 	"os"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -155,6 +156,11 @@ func (s *server) serveMetrics(c *request) error {
 	}
 
 	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
+	for _, state := range []rolloutState{rolloutPaused, rolloutFailed} {
+		groups := slices.DeleteFunc(slices.Clone(n.troubledRollouts()), func(v rolloutVerdict) bool { return v.State != state })
+		gauge(`rollouts{state="`+string(state)+`"}`, float64(len(groups)))
+	}
+	gauge("failed_programs", float64(n.programs.countFailed()))
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()
@@ -251,7 +257,7 @@ func (c *request) observe(err error) {
 	if !c.untimed {
 		series.seconds.Update(took.Seconds())
 	}
-	if err != nil && c.isWrite() && asProblem(err).kind.outcome == "unknown" {
+	if err != nil && c.isWrite() && !c.isCheckIn() && asProblem(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
 
@@ -300,9 +306,9 @@ const slowRequest = 100 * time.Millisecond
 // Unauthenticated and rejected requests drop to Debug after the first few from an address, so that
 // they cannot flood the log.
 func (c *request) logLevel(err error, took time.Duration) slog.Level {
-	throttle := c.caller.principal == ""
+	throttle := c.caller.principal == "" || c.isCheckIn()
 	if err == nil {
-		if !c.isWrite() && (took <= slowRequest || c.untimed) {
+		if c.isCheckIn() || !c.isWrite() && (took <= slowRequest || c.untimed) {
 			return slog.LevelDebug
 		}
 	} else {

@@ -108,6 +108,8 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, noValues, "limit cursor", "", s.listPrograms},
 		{"GET", "/api/v1/namespaces/{ns}/recipients", "", reader, oneNamespace, noValues, "", "", s.getRecipients},
 		{"GET", "/api/v1/programs", "", reader, ownNamespaces, noValues, "state limit cursor", "", s.listPrograms},
+		{"GET", rolloutsPath, "", reader, ownNamespaces, noValues, "namespace revision", "", s.listRollouts},
+		{"POST", rolloutsPath, "", reader, ownNamespaces, noValues, "", `{"command":"node","layers":["web"],"id":"r1-a","name":"node@web1","seq":1,"health":"trying"}`, s.checkIn},
 		{"GET", "/api/v1/namespaces/{ns}/readers", "", admin, oneNamespace, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/readers", "", admin, ownNamespaces, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
@@ -556,7 +558,7 @@ func (rt *route) acceptsParam(param string) bool {
 // replicated state, a write of keys, or another write.
 func (rt *route) commonParams() string {
 	switch {
-	case rt.method == http.MethodGet && rt.scope == noNamespace:
+	case rt.method == http.MethodGet && rt.scope == noNamespace, rt.pattern == rolloutsPath:
 		return ""
 	case rt.method == http.MethodGet:
 		return "stale consistent"

@@ -389,7 +389,7 @@ func TestRedactLongHistory(t *testing.T) {
 	var lost atomic.Bool
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.api})
 	proxy.ModifyResponse = func(resp *http.Response) error {
-		if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && !lost.Swap(true) {
+		if isMutatingRequest(resp.Request) && !lost.Swap(true) {
 			resp.StatusCode = http.StatusGatewayTimeout
 			resp.Header.Set("Retry-After", "1")
 		}

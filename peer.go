@@ -131,7 +131,8 @@ type nodeStatus struct {
 	Leader   string `json:"leader"`  // the leader's address, if known
 	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
-	Knows []opName `json:"knows"` // see gatedOps
+	Knows    []opName `json:"knows"`    // see gatedOps
+	KnowsApp bool     `json:"knowsApp"` // the role app
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
@@ -270,6 +271,7 @@ type peerConnKey struct{}
 //	/keycount   the number of keys in the store
 //	/room       why a snapshot of the given size would not fit on the disk, or ""
 //	/programs   the programs on this node that use a namespace, or with /all any namespace
+//	/rollouts   the verdicts of the leader; see raftNode.listRollouts
 //	/usage      the reads and uses of API keys that this node has served; see usageQuery
 func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs := http.NewServeMux()
@@ -280,6 +282,7 @@ func (n *raftNode) servePeers(api http.Handler) error {
 	rpcs.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
 	rpcs.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
 	rpcs.HandleFunc("GET /programs/all", n.rpcHandler(n.programs.handleListRPC))
+	rpcs.HandleFunc("GET /rollouts", n.rpcHandler(n.handleRolloutsRPC))
 	rpcs.HandleFunc("GET /usage", n.rpcHandler(n.usage.handleRPC))
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		// After a secret rotation, retire old connections between requests, so that they are not
@@ -357,6 +360,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Full:     !n.disk.hasSpace(true),
 		Stuck:    !n.disk.hasSpace(false),
 		Knows:    gatedOps(),
+		KnowsApp: true,
 	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {

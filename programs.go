@@ -2,7 +2,7 @@
 //
 // Each long poll carries a report in the Confman-Running header. The node that serves the poll
 // keeps it in memory, so listing the reports queries every node. Any reader can send a report, so
-// nothing on the server may depend on one, and "run -rolling" heeds only its own principal's.
+// no decision of the server may depend on one.
 
 package main
 
@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -40,6 +41,14 @@ const (
 	// shortNameBytes is the length to which names are truncated once the budget is used up.
 	shortNameBytes = 32
 )
+
+// rollingIDPrefix starts the IDs of the instances that the leader coordinates. Other supervisors
+// start theirs with 12 hex digits.
+const rollingIDPrefix = "r"
+
+var rollingID = regexp.MustCompile(`^` + rollingIDPrefix + `[0-9a-f]{12}-`)
+
+func (r programReport) isRolling() bool { return rollingID.MatchString(r.ID) }
 
 func (r programReport) textSize() int { return len(r.Name) + len(r.Reason) }
 
@@ -290,6 +299,19 @@ func (r *programRegistry) list(ns string) []programEntry {
 		}
 	}
 	return entries
+}
+
+// countFailed counts the failed programs that no verdict of the leader covers.
+func (r *programRegistry) countFailed() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	failed := map[programKey]bool{} // a program has one entry for each layer
+	for key, e := range r.entries {
+		if e.State == stateFailed && !e.expired() && !e.isRolling() {
+			failed[programKey{actor: key.actor, id: key.id}] = true
+		}
+	}
+	return len(failed)
 }
 
 // handleListRPC serves a peer's collectPrograms.

@@ -321,7 +321,7 @@ func TestWaitUnreadNode(t *testing.T) {
 func TestIgnoreDeadNodes(t *testing.T) {
 	t.Parallel()
 	var unread unreadNodes
-	start, before := time.Now(), parseListing("a:running:4 b:running:4").programs[0]
+	start, before := time.Now(), parsePrograms("a:running:4 b:running:4")
 	for _, step := range []struct {
 		second      int
 		listing     string
@@ -336,9 +336,9 @@ func TestIgnoreDeadNodes(t *testing.T) {
 		{34, "a:running:5 b:running:5", true},
 		{35, "a:running:5 b:running:5 !node2", false},
 	} {
-		listing := parseListing(step.listing)
-		rollouts := []rollout{newRollout(listing.programs[0], before, 5)}
-		rollouts[0].unreadNodes = listing.unread
+		parts := strings.Split(step.listing, " !")
+		rollouts := []rollout{newRollout(parsePrograms(parts[0]), before, 5)}
+		rollouts[0].unreadNodes = parts[1:]
 		unread = ignoreDeadNodes(rollouts, unread, start.Add(time.Duration(step.second)*time.Second))
 		if r := rollouts[0]; r.isUnsuccessful() == step.wantSuccess || r.isInProgress(start) == step.wantSuccess {
 			t.Errorf("at %d s: got %+v, want success %v", step.second, r, step.wantSuccess)
@@ -352,7 +352,7 @@ func TestWaitInterrupted(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	for name, signals := range map[string][]syscall.Signal{
-		"int": {syscall.SIGINT}, "term": {syscall.SIGTERM}, "twice": {syscall.SIGINT, syscall.SIGTERM},
+		"int": {syscall.SIGINT}, "term": {syscall.SIGTERM}, "hup": {syscall.SIGHUP}, "twice": {syscall.SIGINT, syscall.SIGTERM},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -413,7 +413,7 @@ func TestWriteInterrupted(t *testing.T) {
 			respond := sync.OnceFunc(func() { close(proceed) })
 			defer respond()
 			url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-				if isMutatingRequest(r.Method, r.URL.Query()) {
+				if isMutatingRequest(r) {
 					written <- true
 					<-proceed
 				}

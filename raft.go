@@ -56,6 +56,7 @@ type raftNode struct {
 	clock      leaderClock      // timestamps proposals while this node is the leader
 	identity   dirIdentity      // identifies the data directory
 	programs   programRegistry  // status reports from "confman run"
+	rollouts   rolloutTable     // the groups of "confman run -rolling"; empty on a follower
 	usage      *usageLog        // reads and uses of API keys that this node has served
 	peers      *peerClient      // sends RPCs to other nodes
 	members    *membership      // reads and changes the Raft configuration
@@ -170,7 +171,7 @@ func (n *raftNode) startRaft() error {
 	for _, task := range []func() error{
 		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.runProposals,
 		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
-		n.revertLoop, n.retentionLoop, n.snapshotOnLogGrowth,
+		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.snapshotOnLogGrowth,
 	} {
 		n.startTask(task)
 	}
@@ -364,6 +365,11 @@ func (n *raftNode) checkOpSupported(op opName) error {
 	if err != nil || format >= need {
 		return err
 	}
+	return n.checkMembers(func(status nodeStatus) bool { return slices.Contains(status.Knows, op) })
+}
+
+// checkMembers returns an error unless every member responds, and supports a new operation.
+func (n *raftNode) checkMembers(supports func(nodeStatus) bool) error {
 	members := n.members.all()
 	statuses := n.peers.statuses(n.ctx, members)
 	for _, id := range memberIDs(members) {
@@ -372,7 +378,7 @@ func (n *raftNode) checkOpSupported(op opName) error {
 			return errConflict.errorf("node %s is unreachable, and every node must confirm that it supports this operation; "+
 				"start or remove it first", id)
 		}
-		if !slices.Contains(status.Knows, op) {
+		if !supports(status) {
 			return errConflict.errorf("node %s runs an older version (%s) that does not support this operation; "+
 				"upgrade it first", id, status.Version)
 		}
@@ -380,9 +386,12 @@ func (n *raftNode) checkOpSupported(op opName) error {
 	return nil
 }
 
+// internalActor is the actor of what the cluster does by itself, such as a scheduled revert.
+const internalActor = "confman"
+
 // proposeInternal proposes a command on behalf of the cluster rather than a client.
 func (n *raftNode) proposeInternal(c *command) (*result, error) {
-	c.Actor, c.CorrelationID = "confman", rand.Text()
+	c.Actor, c.CorrelationID = internalActor, rand.Text()
 	return n.propose(c, n.internalDeadline())
 }
 

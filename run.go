@@ -53,7 +53,8 @@ func (c *runCmd) register(f *flag.FlagSet) {
 	f.Var((*durationFlag)(&c.options.probation), "healthy", "probation: a service is running once it has stayed up for this `duration` (default 10s)")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
-	f.BoolVar(&c.options.rolling, "rolling", false, "give a change to one instance first, and to no other if that one fails")
+	f.BoolVar(&c.options.rolling, "rolling", false, "give a change to one instance first, and to no other if that one fails;\n"+
+		"with an API key of the role app, the change is then rolled back")
 	c.options.registerProbe(f)
 	c.limits.register(f)
 	c.delivery.register(f)
@@ -144,22 +145,16 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	s := &supervisor{
-		runOptions:    c.options,
-		settingsState: settingsState{latest: latest},
-		client:        &c.apiClient,
-		namespaces:    c.refs,
-		command:       args[1:],
-		signals:       make(chan os.Signal, 8),
-		ignored:       ignoredSignals(),
-	}
-	if err := s.chooseInitialSettings(); err != nil {
-		return err
-	}
-
+	s := newSupervisor(&c.apiClient, c.options, c.refs, latest, args[1:])
 	isInit := os.Getpid() == 1 // a container's init process has to stay and reap orphans
 	runtime.LockOSThread()     // a child is killed when the thread that started it exits; see setProcAttr
+	if s.rolling {
+		err = s.joinGroup(ctx)
+	} else {
+		err = s.chooseInitialSettings()
+	}
 	switch {
+	case err != nil:
 	case len(s.command) == 0 && s.once:
 		err = s.installCurrent()
 	case len(s.command) == 0:
@@ -172,6 +167,11 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 		s.setUp(ctx)
 		err = s.run()
 		s.systemd.close()
+	}
+	if s.rolling && s.wasStopped {
+		s.link.leave(exitStopped)
+	} else if s.rolling {
+		s.link.leave(exitCrashed)
 	}
 	if sig, ok := errors.AsType[signalError](err); ok {
 		return sig.reraise(isInit)

@@ -280,8 +280,11 @@ func (s *supervisor) restoreInPlace() {
 	}
 	s.stopJudging()
 	s.releaseRestartLock()
-	s.onProbation, s.mustRestore = false, true
 	s.setFileError(fmt.Errorf("cannot restore the previous files: %w", err))
+	if !s.mustRestore {
+		s.keepFailing(s.fileErr.Error())
+	}
+	s.mustRestore = true
 }
 
 // repairFiles retries the changes to the files that have failed for a reason that may pass.
@@ -292,8 +295,8 @@ func (s *supervisor) repairFiles() {
 		s.restoreInPlace()
 	default:
 		s.recreateDeletedFiles()
-		if s.mustRetry && s.tryRestartLock() {
-			s.apply()
+		if s.mustRetry && !s.rolling && s.tryRestartLock() { // with -rolling, the leader grants another turn
+			s.apply(s.latest)
 		}
 	}
 }
@@ -333,5 +336,6 @@ func (s *supervisor) runSidecar(ctx context.Context) error {
 	}
 	s.startProbation()
 	s.supervise()
+	s.wasStopped = true
 	return nil
 }

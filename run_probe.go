@@ -1,5 +1,5 @@
-// This file decides whether an application works with the settings that it was given: it must stay
-// up for the -healthy period, and then pass its -probe, if it has one.
+// This file runs the -probe of an application, and acts on the verdicts. The rules for those are in
+// run_instance.go.
 
 package main
 
@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os/signal"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,10 +15,8 @@ import (
 	"time"
 )
 
-const (
-	healthProbeTimeout = 3 * time.Second // for each attempt
-	maxProbeFailures   = 3               // in a row, after the -healthy period
-)
+// healthProbeTimeout limits each attempt.
+const healthProbeTimeout = 3 * time.Second
 
 // A healthProbe is the value of -probe.
 type healthProbe struct {
@@ -43,8 +40,8 @@ func (o *runOptions) registerProbe(f *flag.FlagSet) {
 // "tcp://db".
 var addressPattern = regexp.MustCompile(`(?i)^(([-.\w]*|\[[:\w]+]):\d|\w{2,}:/|(https?|localhost|[\d.]{7,})/)`)
 
-// checkProbeTarget rejects a value of -probe that could never pass. Under -rolling, every instance
-// would count as failing, and so take a bad change immediately.
+// checkProbeTarget rejects a value of -probe that could never pass. No instance would have good
+// settings to return to.
 func checkProbeTarget(target string) error {
 	switch {
 	case target == "" || target[0] == '-':
@@ -108,55 +105,52 @@ func (p *healthProbe) reapOrphans(child int) {
 	reapOrphans(append([]int{child}, p.running...)...)
 }
 
-// judgeHealth follows an application that has just received its settings, until it is healthy or
-// ctx ends. It calls verdict with nil once the application is healthy, and before that with an error
-// if it fails. Without a probe, it is enough that the period passes.
-func judgeHealth(ctx context.Context, period time.Duration, probe func() error, verdict func(error)) {
+// A probeResult is a failed attempt, a new verdict, or both.
+type probeResult struct {
+	verdict instanceHealth // empty if it has not changed
+	err     error
+}
+
+// judgeHealth follows an application that has just received its settings, until ctx ends. It reports
+// each new verdict, and each failed attempt after the period. Without a probe, it is enough that the
+// period passes.
+func judgeHealth(ctx context.Context, period time.Duration, probe func() error, report func(probeResult)) {
+	if probe == nil {
+		if sleepContext(ctx, period) {
+			report(probeResult{verdict: healthOK})
+		}
+		return
+	}
+	var tally probeTally
 	end := time.Now().Add(period)
 	next := time.Tick(time.Second) // an immediate attempt could still test the old settings
-	if probe == nil {
-		next, probe = time.After(period), func() error { return nil }
-	}
-	for failures := 0; ; {
+	for {
 		select {
 		case <-next:
 		case <-ctx.Done():
 			return
 		}
 		isStarting := time.Now().Before(end)
-		switch err := probe(); {
-		case isStarting:
-		case err == nil:
-			verdict(nil)
-			return
-		default:
-			if failures++; failures == maxProbeFailures {
-				verdict(err)
-			}
+		err := probe()
+		if verdict, changed := tally.add(err == nil, isStarting); changed || err != nil && !isStarting {
+			report(probeResult{verdict, err})
 		}
 	}
 }
 
-// healthState is what a supervisor knows about the health of its application.
-type healthState struct {
-	onProbation  bool       // the current settings have had no verdict yet
-	probationEnd time.Time  // when the -healthy period ends
-	verdicts     chan error // from judgeHealth
-	cancelJudge  func()     // stops judgeHealth and waits for it; nil before the first start
-	unhealthy    error      // why the application fails its probe with the current settings
-
-	wasHealthy bool      // before the latest change, so failing the probe calls for a rollback
-	probedAt   time.Time // when wasHealthy was set
-
-	passed       layers // the settings that passed last; nil if none have
-	passedBefore layers // the different ones that passed before those, or nil
+// A judge runs judgeHealth for a supervisor.
+type judge struct {
+	probationEnd time.Time // when the -healthy period ends; zero before the first start
+	results      chan probeResult
+	cancelJudge  func() // stops judgeHealth and waits for it; nil before the first start
 }
 
 // startProbation begins to judge the current settings, which the application has just received.
 func (s *supervisor) startProbation() {
 	s.stopJudging()
 	s.signalled, s.mustRestore, s.fileErr = false, false, nil
-	s.onProbation, s.probationEnd, s.unhealthy = true, time.Now().Add(s.probation), nil
+	s.probationEnd = time.Now().Add(s.probation)
+	s.setHealth(healthTrying, "")
 
 	ctx, cancel := context.WithCancel(context.Background())
 	var probe func() error
@@ -164,88 +158,75 @@ func (s *supervisor) startProbation() {
 		env := s.current.commandEnv()
 		probe = func() error { return s.probe.check(ctx, env) }
 	}
-	verdicts := make(chan error, 2) // judgeHealth gives at most two
+	results := make(chan probeResult)
 	var wg sync.WaitGroup
-	wg.Go(func() { judgeHealth(ctx, s.probation, probe, func(err error) { verdicts <- err }) })
-	s.verdicts, s.cancelJudge = verdicts, func() { cancel(); wg.Wait() }
+	wg.Go(func() {
+		judgeHealth(ctx, s.probation, probe, func(r probeResult) {
+			select {
+			case results <- r:
+			case <-ctx.Done():
+			}
+		})
+	})
+	s.results, s.cancelJudge = results, func() { cancel(); wg.Wait() }
+}
 
-	if s.queued { // a rollback has changed what the queued change amounts to
+func (j *judge) stopJudging() {
+	if j.cancelJudge != nil {
+		j.cancelJudge()
+	}
+	j.results = nil
+}
+
+// receiveResult acts on a report of judgeHealth.
+func (s *supervisor) receiveResult(r probeResult) {
+	if r.verdict == healthOK {
+		s.passProbation()
+		return
+	}
+	s.miss()
+	switch {
+	case r.verdict == "":
+		return
+	case s.mayReturn():
+		s.notices.add("%v after %s; using the previous settings until the next change", r.err, s.reject(r.err.Error()))
+	case !s.tryLatest(r.err):
+		s.notices.add("%v; keeping the current settings, and probing until it passes", r.err)
+		s.releaseRestartLock()
+		s.keepFailing(r.err.Error())
+		return
+	}
+	if s.inPlace {
+		s.restoreInPlace()
+	} else {
+		s.restart()
+	}
+}
+
+// passProbation records that the application works. With -rolling, the probes continue.
+func (s *supervisor) passProbation() {
+	s.releaseRestartLock()
+	if s.unhealthy != "" {
+		s.notices.add("-probe now passes")
+	}
+	hasRecovered := s.pass()
+	if !s.status.OnTrial {
+		s.cacheGoodSettings()
+	}
+	if s.rolling {
+		return
+	}
+	s.stopJudging()
+	if hasRecovered {
+		s.attempted = s.current
 		s.scheduleUpdate()
 	}
 }
 
-func (h *healthState) stopJudging() {
-	if h.cancelJudge != nil {
-		h.cancelJudge()
-	}
-	h.verdicts = nil
-}
-
-// receiveVerdict acts on a verdict of judgeHealth.
-func (s *supervisor) receiveVerdict(err error) {
-	if err != nil && s.wasHealthy && len(s.fallbacks) > 0 {
-		s.notices.add("%v after %s; using the previous settings until the next change", err, s.reject(err.Error()))
-		if s.inPlace {
-			s.restoreInPlace()
-		} else {
-			s.restart()
-		}
-		return
-	}
-
-	s.releaseRestartLock()
-	if err == nil {
-		s.passProbation()
-		return
-	}
-	// The change may be part of a repair, and the earlier settings are not known to work.
-	s.notices.add("%v; keeping the current settings, and probing until it passes", err)
-	if s.rolling {
-		s.notices.add("until then, this instance takes every change without waiting for its turn")
-	}
-	s.onProbation, s.unhealthy, s.fallbacks = false, err, nil
-}
-
-// passProbation accepts the current settings as known good, and caches them as the fallback for the
-// next start.
-func (s *supervisor) passProbation() {
-	s.stopJudging()
-	if s.unhealthy != nil {
-		s.notices.add("-probe now passes")
-	}
-	s.onProbation, s.unhealthy, s.fallbacks = false, nil, nil
-	if s.passed != nil && !s.passed.sameOutput(s.current) {
-		s.passedBefore = s.passed
-	}
-	s.passed = s.current
+// cacheGoodSettings caches the current settings as the fallback for the next start.
+func (s *supervisor) cacheGoodSettings() {
 	if s.isService || s.restarted {
 		// An unwritable cache was reported when the settings were fetched.
 		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
 	}
-}
-
-// probeBeforeChange sets wasHealthy. It returns false if the change must be postponed, because a
-// signal has asked the supervisor to exit, or because the application is not up yet.
-func (s *supervisor) probeBeforeChange() bool {
-	if time.Since(s.probedAt) < time.Second { // changes are further apart, so it was for this one
-		return true
-	}
-	var err error
-	if s.probe != nil {
-		ctx, stop := signal.NotifyContext(context.Background(), s.stopSignals()...)
-		defer stop()
-		err = s.probe.check(ctx, s.current.commandEnv())
-		// A new instance that counted as failing would skip the queue.
-		isComingUp := err != nil && s.rolling && s.onProbation && s.probedAt.IsZero()
-		if isComingUp || ctx.Err() != nil {
-			s.postponeUpdate(time.Second)
-			return false
-		}
-	}
-	// An application that is still starting after an earlier change has not failed.
-	s.wasHealthy, s.probedAt = err == nil || s.onProbation && s.wasHealthy, time.Now()
-	if isDue := s.verdicts != nil && !time.Now().Before(s.probationEnd); isDue && err == nil {
-		s.passProbation()
-	}
-	return true
 }

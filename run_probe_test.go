@@ -41,11 +41,13 @@ func TestJudgeHealth(t *testing.T) {
 	for _, test := range []struct {
 		name, attempts, want string // one attempt a second; - fails and + passes
 	}{
-		{"no probe", "", "healthy at 3s"},
-		{"passes early", "+++", "healthy at 3s"},
-		{"starts slowly", "----+", "healthy at 5s"},
-		{"passes only while starting", "++----+", "failed at 5s, healthy at 7s"},
-		{"fails only once", "----------+", "failed at 5s, healthy at 11s"},
+		{"no probe", "", "ok at 3s"},
+		{"passes early", "+++++", "ok at 3s"},
+		{"starts slowly", "----+++", "ok at 7s"},
+		{"passes only while starting", "++----+++", "failing at 5s, ok at 9s"},
+		{"fails only once", "----------", "failing at 5s"},
+		{"fails two in three", "--+--+--+", "failing at 7s"},
+		{"has passed", "+++--+--+---+++", "ok at 3s, failing at 12s, ok at 15s"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var got []string
@@ -59,12 +61,12 @@ func TestJudgeHealth(t *testing.T) {
 					return nil
 				}
 			}
-			judgeHealth(t.Context(), 3*time.Second, probe, func(err error) {
-				verdict := "healthy"
-				if err != nil {
-					verdict = err.Error()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Duration(max(len(test.attempts), 3))*time.Second+time.Millisecond)
+			defer cancel()
+			judgeHealth(ctx, 3*time.Second, probe, func(r probeResult) {
+				if r.verdict != "" {
+					got = append(got, fmt.Sprintf("%s at %v", r.verdict, time.Since(start)))
 				}
-				got = append(got, fmt.Sprintf("%s at %v", verdict, time.Since(start)))
 			})
 			if strings.Join(got, ", ") != test.want || attempts != len(test.attempts) {
 				t.Errorf("%s: got %q after %d attempts, want %s", test.name, got, attempts, test.want)
@@ -161,8 +163,8 @@ func TestRunProbe(t *testing.T) {
 			}
 			return nil
 		})
-		// One attempt after each good start, one before the change, and none in between.
-		if got := strings.Fields(text(t, filepath.Join(svc.cmd.Dir, "probes"))); !regexp.MustCompile(`^\[1 1( sick){3,} 1]$`).MatchString(fmt.Sprint(got)) {
+		// Three attempts after each good start, and none between changes.
+		if got := strings.Fields(text(t, filepath.Join(svc.cmd.Dir, "probes"))); !regexp.MustCompile(`^\[(1 ){3,}(sick ){3,}(1 ?){3,}]$`).MatchString(fmt.Sprint(got)) {
 			t.Errorf("got probes with %q", got)
 		}
 		if p := n.waitForState(t, "probe-restart", stateFailed); p.Revision != good || p.Reason != reason {
@@ -186,6 +188,15 @@ func TestRunProbe(t *testing.T) {
 		s.mustFailRollout(reason, "set", "probe-sidecar", "LEVEL=sick")
 		svc.checkFile("conf", "1")
 		svc.stop(0)
+	})
+	t.Run("outage", func(t *testing.T) {
+		_, svc := start(t, "probe-outage", "1", "-probe", levelProbe, "--", "sh", "-c", noteScript)
+		n.waitForState(t, "probe-outage", stateRunning)
+		writeFile(t, filepath.Join(svc.cmd.Dir, "broken"), "")
+		n.put(t, "probe-outage", "LEVEL", "2")
+		svc.waitForStderr("probing until it passes")
+		os.Remove(filepath.Join(svc.cmd.Dir, "broken"))
+		svc.checkNotes("1", "2", "1", "2")
 	})
 	t.Run("unhealthy from the start", func(t *testing.T) {
 		s, svc := start(t, "probe-first", "down", "-probe", "[ -e repaired ]", "--", "sh", "-c", noteScript)

@@ -1,363 +1,281 @@
-// This file implements "confman run -rolling", with which the instances of an application take a
-// change in turn: first one, then a quarter of the group at a time, and none after a failure.
-//
-// There is no lock and no coordinator. Each instance lists the status reports of its group, sorts
-// the members by ID, and waits for those in earlier batches. Reports live in the memory of the nodes
-// and can vanish, so each instance also remembers the members that it has seen.
+// This file implements "confman run -rolling": the supervisor checks in with the leader, which tells
+// it what to start with and when to take a change. See rollout.go.
 
 package main
 
 import (
 	"context"
-	"maps"
+	"errors"
+	"fmt"
+	"os"
+	"reflect"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 )
 
 const (
-	// memberMemory is how long a member is remembered after its reports have vanished.
-	memberMemory = time.Minute
-	// absenceGrace is how long a missing member or an unread node may delay a rollout.
-	absenceGrace = 30 * time.Second
-	// idleListInterval is how often the group is listed between changes.
-	idleListInterval = 20 * time.Second
+	busyCheckInInterval = 500 * time.Millisecond // of a small group, during a rollout
+	checkInTimeout      = 4 * time.Second        // for all nodes together
+	lastCheckInTimeout  = 2 * time.Second        // delays the exit of the supervisor
 )
 
-// reasonWasFailing starts the reason in the reports of an instance that has skipped the queue. Other
-// instances depend on the exact text, because nodes drop the fields that they do not know.
-const reasonWasFailing = "was failing its probe before the change"
+// A groupLink checks in with the leader. It has its own goroutine, so that a supervisor that is busy,
+// as with -validate, does not seem lost.
+type groupLink struct {
+	responses chan leaderResponse // has a buffer of one; a response that does not fit is dropped
+	wake      chan struct{}       // has a buffer of one; asks for a check-in now
+	stop      context.CancelFunc
+	done      sync.WaitGroup
 
-// A groupListing is the result of listing the applications of every layer.
-type groupListing struct {
-	principal string             // of this instance
-	programs  [][]runningProgram // by layer
-	unread    []string           // nodes whose applications are missing
-	err       error
+	// The goroutine owns these while it runs.
+	client  apiClient
+	next    checkIn
+	started time.Time
+
+	mu     sync.Mutex // protects the fields below
+	status instanceStatus
+	turn   revisions // granted, and not yet handled by the supervisor
+	latest revisions // that the supervisor has seen
 }
 
-// A rollingChange is a change that an instance is waiting to take.
-type rollingChange struct {
-	revisions []uint64 // the latest, by layer; 0 if the namespace was deleted
-	changed   []int    // the layers whose revision differs from what the instance runs with
-	isReturn  bool     // to the previous good settings
+// A leaderResponse is the result of a check-in.
+type leaderResponse struct {
+	checkInResponse
+	err error
 }
 
-// An instanceGroup is what one instance remembers of its group. Its methods do no I/O and read no
-// clock.
-type instanceGroup struct {
-	self     string                    // this instance's ID
-	members  map[string]*groupInstance // by ID
-	unread   unreadNodes
-	listedAt time.Time // of the latest listing since the change; zero if none
+// newGroupLink returns a link that has not checked in yet.
+func (s *supervisor) newGroupLink() *groupLink {
+	command, _ := s.reportName()
+	l := &groupLink{
+		responses: make(chan leaderResponse, 1), wake: make(chan struct{}, 1), stop: func() {},
+		client: *s.client, started: s.startedAt, status: instanceStatus{Health: healthTrying},
+		next: checkIn{Command: singleLine(command, 255), ID: s.watcher.id, Name: instanceName(s.watcher.name, os.Getpid())},
+	}
+	for _, ref := range s.namespaces {
+		l.next.Layers = append(l.next.Layers, ref.String())
+	}
+	return l
 }
 
-// A groupInstance is a member of a group.
-type groupInstance struct {
-	name         string
-	reports      []programReport // by layer, the last that was listed
-	before       []programReport // as reports, when the change arrived; nil if it joined later
-	missingSince time.Time       // the first listing that lacked it; zero if the latest has it
-
-	// Since the change:
-	wasListed bool // it was in a listing
-	joined    bool // it was not a member at first, so it may replace one
-	hasTurn   bool // its turn has begun, and it has not finished
+// checkIn sends the current status.
+func (l *groupLink) checkIn(ctx context.Context) (checkInResponse, error) {
+	l.mu.Lock()
+	l.next.instanceStatus, l.next.Turn = l.status, l.turn
+	l.mu.Unlock()
+	l.next.Seq, l.next.Uptime = l.next.Seq+1, time.Since(l.started).Milliseconds()
+	ctx, cancel := context.WithTimeout(ctx, checkInTimeout)
+	defer cancel()
+	response, err := l.client.checkIn(ctx, l.next)
+	if err == nil && !response.Rebuilding {
+		l.next.Record = response.Record
+	}
+	return response, err
 }
 
-// beginChange forgets the progress of the previous change, which a new one supersedes.
-func (g *instanceGroup) beginChange() {
-	g.listedAt = time.Time{}
-	for _, m := range g.members {
-		m.before, m.wasListed, m.joined, m.hasTurn = slices.Clone(m.reports), false, false, false
+// join returns the group's record. It outlasts an election and the warm-up of a new leader.
+func (l *groupLink) join(ctx context.Context) (groupRecord, error) {
+	for end := time.Now().Add(leaderWarmUp + checkInInterval); ; time.Sleep(decisionInterval) {
+		response, err := l.checkIn(ctx)
+		isEarly := isUnavailable(err) || err == nil && response.Rebuilding && response.Record.Good == nil
+		if !isEarly {
+			return response.Record, err
+		}
+		if time.Now().After(end) {
+			return groupRecord{}, errors.Join(err, errors.New("no leader knows the group"))
+		}
 	}
 }
 
-// observe takes in a successful listing. It returns the other principals that run the same
-// application, whose reports it ignores.
-func (g *instanceGroup) observe(listing groupListing, now time.Time) (others []string) {
-	prefix, _, _ := strings.Cut(g.self, "-") // see groupPrefix
-	listed := map[string]bool{}
-	for layer, programs := range listing.programs {
-		for _, p := range programs {
-			if !strings.HasPrefix(p.ID, prefix+"-") {
-				continue
+// start checks in until leave is called.
+func (l *groupLink) start(ctx context.Context) {
+	ctx, l.stop = context.WithCancel(ctx)
+	l.done.Go(func() {
+		for ctx.Err() == nil {
+			response, err := l.checkIn(ctx)
+			l.mu.Lock()
+			select {
+			case l.responses <- leaderResponse{response, err}:
+				if response.Turn {
+					l.turn = response.Record.Target
+				}
+			default: // the next check-in hands a turn back
 			}
-			if p.Actor != listing.principal {
-				others = append(others, p.Actor)
-				continue
+			pause := l.next.Record.checkInPause(l.status.Running, l.latest)
+			l.mu.Unlock()
+			if isTransient(err) || response.Rebuilding {
+				pause = min(pause, checkInInterval/2)
 			}
-			m := g.members[p.ID]
-			if m == nil {
-				m = &groupInstance{name: p.Name, reports: make([]programReport, len(listing.programs)), joined: !g.listedAt.IsZero()}
-				g.members[p.ID] = m
+			select {
+			case <-l.wake:
+			case <-time.After(pause):
+			case <-ctx.Done():
 			}
-			m.reports[layer], m.missingSince, m.wasListed, listed[p.ID] = p.programReport, time.Time{}, true, true
 		}
-	}
-
-	// Absence counts from the listing that shows it, so an outage makes no member expire.
-	for id, m := range g.members {
-		if !listed[id] && !m.isMissing() {
-			m.missingSince = now
-		}
-		if m.isMissing() && !m.hasTurn && now.Sub(m.missingSince) >= memberMemory {
-			delete(g.members, id)
-		}
-	}
-	g.unread, g.listedAt = g.unread.next(listing.unread, now), now
-	slices.Sort(others)
-	return slices.Compact(others)
-}
-
-// reasonToWait returns why this instance may not take the change, or "" if it is its turn. Call it
-// after each observe: it also records whose turn it is.
-func (g *instanceGroup) reasonToWait(c rollingChange, now time.Time) string {
-	self := g.members[g.self]
-	if self == nil || self.isMissing() {
-		return "its own report is not listed" // so the others would not wait for it
-	}
-	batches := g.batches(c, now)
-	open := g.recordTurns(batches, c)
-
-	for _, m := range slices.Concat(batches...) {
-		switch {
-		case m == self:
-		case !c.isReturn && m.hasFailed(c):
-			return m.name + " has failed"
-		case !c.isReturn && m.isMissing() && m.hasTurn:
-			return m.name + " disappeared during its turn"
-		case m.isMissing():
-		case m.isAhead(c): // it may be running only because this change has been rolled back
-			return "a newer change is on its way"
-		case m.state(c) == stateStarting && !m.hasSeen(c):
-			return m.name + " is still starting with earlier settings"
-		}
-	}
-	for _, batch := range batches[open:] {
-		if slices.Contains(batch, self) {
-			break
-		}
-		if i := slices.IndexFunc(batch, func(m *groupInstance) bool { return !m.isDone(c) }); i >= 0 {
-			if batch[i].isMissing() {
-				return batch[i].name + " is missing"
-			}
-			return batch[i].name + " goes first"
-		}
-	}
-	if nodes := g.unread.recent(now); len(nodes) > 0 {
-		return unreadNodesMessage(nodes)
-	}
-	return ""
-}
-
-// batches divides the members that take part in a rollout. The others hold no place, so that the
-// first batch always tests the change.
-func (g *instanceGroup) batches(c rollingChange, now time.Time) [][]*groupInstance {
-	replacements := 0
-	for _, m := range g.members {
-		if m.joined && !m.isMissing() && m.isDone(c) {
-			replacements++
-		}
-	}
-	var queue []*groupInstance
-	size := 0
-	for _, id := range slices.Sorted(maps.Keys(g.members)) {
-		m := g.members[id]
-		isAbsent, isLost := m.isMissing() && !m.isDone(c), m.isMissing() && m.hasTurn && !c.isReturn
-		switch {
-		case isLost && replacements > 0:
-			replacements--
-		case isAbsent && !isLost && now.Sub(m.missingSince) >= absenceGrace:
-		case id != g.self && (m.state(c) == stateNextStart || m.wasFailing(c) || m.isUnaffected(c)):
-			size++
-		default:
-			queue, size = append(queue, m), size+1
-		}
-	}
-	return slices.AppendSeq([][]*groupInstance{queue[:1]}, slices.Chunk(queue[1:], max(size/4, 1)))
-}
-
-// recordTurns updates hasTurn, and returns the index of the first batch that has not finished.
-func (g *instanceGroup) recordTurns(batches [][]*groupInstance, c rollingChange) (open int) {
-	for i, batch := range batches {
-		for _, m := range batch {
-			// A member that has just vanished may have begun its turn between two listings.
-			wasHere := m.wasListed && (!m.isMissing() || m.missingSince.Equal(g.listedAt))
-			m.hasTurn = !m.isDone(c) && (m.hasTurn || i == open && wasHere)
-		}
-		if i == open && !slices.ContainsFunc(batch, func(m *groupInstance) bool { return !m.isDone(c) }) {
-			open++
-		}
-	}
-	return open
-}
-
-func (m *groupInstance) isMissing() bool { return !m.missingSince.IsZero() }
-
-// state returns the state that the member reports to the first changed layer.
-func (m *groupInstance) state(c rollingChange) string { return m.reports[c.changed[0]].State }
-
-// inEveryLayer reports whether ok holds for the report and the revision of every changed layer.
-func (m *groupInstance) inEveryLayer(c rollingChange, ok func(r programReport, target uint64) bool) bool {
-	return !slices.ContainsFunc(c.changed, func(i int) bool { return !ok(m.reports[i], c.revisions[i]) })
-}
-
-// hasSeen reports whether the member's state takes the change into account.
-func (m *groupInstance) hasSeen(c rollingChange) bool {
-	return m.inEveryLayer(c, func(r programReport, target uint64) bool {
-		if target == 0 { // a deletion has no revision to compare
-			return r.Revision == 0 && r.State != "" || r.State == stateFailed
-		}
-		return r.Seen >= target
 	})
 }
 
-// is reports whether the member has seen the change, and is in a state in every changed layer.
-func (m *groupInstance) is(state string, c rollingChange) bool {
-	return m.hasSeen(c) && m.inEveryLayer(c, func(r programReport, _ uint64) bool { return r.State == state })
+// checkInPause returns how long an instance waits between check-ins. A small group hurries while
+// something is going on, and a large one keeps its load on the leader constant.
+func (r groupRecord) checkInPause(running, latest revisions) time.Duration {
+	isSettled := r.Halt != "" || r.Good.is(r.Target) && running.is(r.Target)
+	if r.Target == nil || isSettled && latest.is(r.Target) {
+		return checkInInterval
+	}
+	return min(max(time.Duration(r.Size)*2*time.Millisecond, busyCheckInInterval), checkInInterval)
 }
 
-func (m *groupInstance) hasFailed(c rollingChange) bool { return m.is(stateFailed, c) }
-
-// isDone reports whether the member lets later batches proceed.
-func (m *groupInstance) isDone(c rollingChange) bool {
-	return m.is(stateRunning, c) || c.isReturn && m.hasFailed(c)
-}
-
-// wasFailing reports whether the member has skipped the queue for this change.
-func (m *groupInstance) wasFailing(c rollingChange) bool {
-	return m.hasSeen(c) && strings.HasPrefix(m.reports[c.changed[0]].Reason, reasonWasFailing)
-}
-
-// isUnaffected reports whether the member has the change without having left the running state. Its
-// arguments then select other settings than the ones that changed, so it has not tested them.
-func (m *groupInstance) isUnaffected(c rollingChange) bool {
-	i := c.changed[0]
-	return m.is(stateRunning, c) && m.before != nil && m.before[i].Since.Equal(m.reports[i].Since)
-}
-
-// isAhead reports whether the member has seen a later revision of any layer than this instance.
-func (m *groupInstance) isAhead(c rollingChange) bool {
-	for i, revision := range c.revisions {
-		if revision != 0 && m.reports[i].Seen > revision {
-			return true
+// publish sets the status, and checks in immediately if the leader should know. endsTurn reports
+// that the status reflects the turn that was granted last.
+func (l *groupLink) publish(status instanceStatus, latest revisions, endsTurn bool) {
+	status.Reason = singleLine(status.Reason, 200)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.status.MissedAt = status.MissedAt // not urgent
+	if !reflect.DeepEqual(l.status, status) || !l.latest.is(latest) {
+		select {
+		case l.wake <- struct{}{}:
+		default:
 		}
 	}
-	return false
-}
-
-// rollingState is the part of a supervisor that only -rolling uses.
-type rollingState struct {
-	group     instanceGroup
-	listings  chan groupListing
-	listTimer *time.Timer // starts the next listing
-
-	queued     bool   // the latest settings are due, and wait for this instance's turn
-	waitReason string // from reasonToWait
-	wasFailing bool   // see reasonWasFailing
-}
-
-// startListing starts to list the group whenever listTimer fires, until ctx ends.
-func (s *supervisor) startListing(ctx context.Context) {
-	s.group = instanceGroup{self: s.watcher.id, members: map[string]*groupInstance{}}
-	s.listings, s.listTimer = make(chan groupListing), time.NewTimer(2*time.Second) // once this instance is listed
-	client := *s.client
-	go func() {
-		var principal string
-		for {
-			select {
-			case <-s.listTimer.C:
-			case <-ctx.Done():
-				return
-			}
-			listing := client.listGroup(ctx, s.namespaces, principal)
-			principal = listing.principal
-			s.listings <- listing
-		}
-	}()
-}
-
-// listGroup lists the applications of every layer. It looks up the principal if that is empty. The
-// own report cannot tell it, because another principal could send one with the same ID.
-func (c *apiClient) listGroup(ctx context.Context, namespaces references, principal string) groupListing {
-	if principal == "" {
-		id, err := c.whoami(ctx)
-		if err != nil {
-			return groupListing{err: err}
-		}
-		principal = id.Actor
+	if l.status, l.latest = status, latest; endsTurn {
+		l.turn = nil
 	}
-	listing := groupListing{principal: principal, programs: make([][]runningProgram, len(namespaces))}
-	for i, ref := range namespaces {
-		if ref.isPast() {
+}
+
+// leave tells the leader that the instance has exited.
+func (l *groupLink) leave(exit exitState) {
+	l.stop()
+	l.done.Wait()
+	ctx, cancel := context.WithTimeout(context.Background(), lastCheckInTimeout)
+	defer cancel()
+	l.next.Exit, l.turn = exit, nil
+	l.checkIn(ctx) // otherwise the leader notices the silence
+}
+
+// joinGroup selects the settings for the first start of a -rolling instance: the group's last good
+// ones, or else this host's, or else the latest.
+func (s *supervisor) joinGroup(ctx context.Context) error {
+	record, err := s.link.join(ctx)
+	switch {
+	case errors.Is(err, errOldServer):
+		warnf("-rolling: %v; until then, a change takes effect only at the next start", err)
+		return s.chooseInitialSettings()
+	case errors.Is(err, errBadRequest):
+		return fmt.Errorf("-rolling: %w", err)
+	case err == nil && record.Good == nil:
+		return s.chooseInitialSettings()
+	}
+
+	good := labelledLayers{label: record.Good}
+	if err == nil {
+		good.layers, err = s.layersAt(record.Good, record.GoodAt)
+	}
+	if err == nil {
+		err = good.validate()
+	}
+	if err != nil {
+		warnf("cannot use the group's last good settings: %v", singleLine(err.Error(), 1000))
+		cached, err := s.client.readCache(s.namespaces, s.cacheKey()...)
+		if err != nil || cached.validate() != nil {
+			return s.chooseInitialSettings()
+		}
+		good = s.labelled(cached)
+	}
+	if s.startWithGood(good); s.isQueued {
+		warnf("starting without %s, which has not passed", s.latest.describeChange(s.current, s.namespaces))
+	}
+	return nil
+}
+
+// layersAt returns the settings with the given revisions, which were current at a revision of the
+// store. Their own revisions may have been trimmed from the audit log.
+func (s *supervisor) layersAt(want revisions, at uint64) (layers, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), checkInTimeout)
+	defer cancel()
+	ls := s.labelled(s.latest)
+	for i, revision := range want {
+		if revision == ls.label[i] {
 			continue
 		}
-		programs, unread, err := c.listPrograms(ctx, ref.ns, 0)
-		if err != nil && !isNotFound(err) {
-			return groupListing{principal: principal, err: err}
+		l, err := s.client.fetchLayer(ctx, reference{s.namespaces[i].ns, fmt.Sprint(max(revision, at))}, anyReplica)
+		if err != nil {
+			return nil, err
 		}
-		listing.programs[i], listing.unread = programs, append(listing.unread, unread...)
+		if l.ETag = fmt.Sprintf(`"%d"`, revision); revision == 0 {
+			l.ETag = ""
+		}
+		ls.layers[i] = l.decrypt()
 	}
-	return listing
+	return ls.layers, nil
 }
 
-// receiveListing takes in a listing, and applies a queued change if it is this instance's turn.
-func (s *supervisor) receiveListing(listing groupListing) {
-	isFirst := s.group.listedAt.IsZero()
-	var others []string
-	if listing.err == nil {
-		others = s.group.observe(listing, time.Now())
+// publishStatus gives the current status to the next check-in. See groupLink.publish for endsTurn.
+func (s *supervisor) publishStatus(endsTurn bool) {
+	status := s.status
+	status.Unprobed = s.probe == nil
+	if s.phase != phaseRunning {
+		status.Health = healthTrying
 	}
-	if !s.isUpdatePending() {
-		s.listTimer.Reset(idleListInterval)
+	s.link.publish(status, s.labelled(s.latest).label, endsTurn)
+}
+
+// receiveResponse acts on the result of a check-in.
+func (s *supervisor) receiveResponse(r leaderResponse) {
+	defer s.publishStatus(r.Turn)
+	if r.err != nil {
+		s.waitReason = "cannot reach the leader" // the error is not for every reader of the namespace
+		if s.isQueued {
+			s.noteObstacle("%s: %v; keeping the current settings until that succeeds", s.waitReason, r.err)
+		}
 		return
 	}
-	s.listTimer.Reset(time.Second)
+	if s.waitReason = r.Wait; r.Rebuilding {
+		return
+	}
 
+	mayLackHandler := s.reloadSignal != 0 && time.Now().Before(s.reloadAfter)
+	wasOnTrial := s.status.OnTrial
+	next, err := s.follow(r.Record, r.Turn && s.phase == phaseRunning && !mayLackHandler, s.layersAt)
+	if wasOnTrial && !s.status.OnTrial && s.status.Health == healthOK {
+		s.cacheGoodSettings()
+	}
 	switch {
-	case listing.err != nil:
-		const reason = "cannot list the instances" // the error is not for every reader of the namespace
-		if s.waitReason != reason {
-			s.notices.add("%s: %v; keeping the current settings until that succeeds", reason, listing.err)
-		}
-		s.waitReason = reason
-		return
-	case isFirst:
-		s.notices.add("rolling out %s to a group of %d", s.latest.describeChange(s.current, s.namespaces), s.group.size())
-		if others != nil {
-			s.notices.add("instances with the API key of %s form a separate group; give all instances one principal",
-				sanitize(strings.Join(others, ", ")))
-		}
-	}
-	s.waitReason = ""
-	if change := s.pendingChange(); change.changed != nil { // otherwise the server was replaced, and reuses the revisions
-		s.waitReason = s.group.reasonToWait(change, time.Now())
-	}
-	if s.queued && s.waitReason == "" {
-		s.update(true)
+	case err != nil:
+		s.noteObstacle("cannot read the settings that are being rolled out: %v", err)
+	case next != nil:
+		s.apply(next)
+	case r.Record.Halt != "" && s.isQueued:
+		s.noteObstacle("keeping the current settings, because %s", sanitize(r.Record.Failure.Reason))
+	case !s.isQueued:
+		s.obstacle = ""
 	}
 }
 
-// size counts the members in the latest listing.
-func (g *instanceGroup) size() (n int) {
-	for _, m := range g.members {
-		if !m.isMissing() {
-			n++
-		}
+// noteObstacle says why a change is not being taken, unless the last such notice had the same format.
+func (s *supervisor) noteObstacle(format string, args ...any) {
+	if s.obstacle != format {
+		s.obstacle = format
+		s.notices.add(format, args...)
 	}
-	return n
 }
 
-// pendingChange describes the difference between the latest and the current settings.
-func (s *supervisor) pendingChange() (c rollingChange) {
-	for i, l := range s.latest {
-		c.revisions = append(c.revisions, l.revision())
-		if l.ETag != s.current[i].ETag {
-			c.changed = append(c.changed, i)
+// refuseTurn tells the leader why the application cannot be given the settings of its turn. Call it
+// after fail, whose reasons it passes on to the readers of each layer.
+func (s *supervisor) refuseTurn(err error) {
+	s.attempted = s.target.layers
+	failed, isInstallError := errors.AsType[installError](err)
+	switch {
+	case failed.mayPass:
+		s.refuse(s.target.label, trialUnclear, err.Error(), nil)
+	case isInstallError:
+		s.refuse(s.target.label, trialInvalid, err.Error(), nil)
+	default:
+		details := slices.Clone(s.failures)
+		for i := range details {
+			details[i] = singleLine(details[i], 200)
 		}
+		s.refuse(s.target.label, trialInvalid, reasonInvalid, details)
 	}
-	isLatest := func(ls layers) bool { return ls != nil && ls.sameOutput(s.latest) }
-	c.isReturn = isLatest(s.passed) || isLatest(s.passedBefore)
-	return c
 }

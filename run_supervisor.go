@@ -26,14 +26,17 @@ import (
 // notices.
 type supervisor struct {
 	runOptions
-	settingsState
-	healthState
-	rollingState
-	client     *apiClient
-	namespaces references
-	command    []string // empty for a sidecar
-	watcher    *layerWatcher
-	notices    noticeQueue
+	instance
+	judge
+	client    *apiClient
+	command   []string // empty for a sidecar
+	watcher   *layerWatcher
+	notices   noticeQueue
+	startedAt time.Time
+
+	link       *groupLink // nil without -rolling
+	waitReason string     // why the leader has granted no turn
+	obstacle   string     // see noteObstacle
 
 	phase          phase
 	child          *child
@@ -44,6 +47,7 @@ type supervisor struct {
 	deferredChange bool           // a job missed a change, and the user has not been warned yet
 	signalled      bool           // a signal was forwarded since the child received its settings
 	stopSignal     syscall.Signal // SIGINT or SIGQUIT, if one arrived during a restart
+	wasStopped     bool           // the child has exited at the request of a user
 	preexisting    []int          // descendants that the child did not start
 
 	signals chan os.Signal
@@ -78,26 +82,39 @@ const (
 	phaseStopping         // the supervisor was asked to exit
 )
 
+// newSupervisor returns a supervisor that has not chosen its first settings.
+func newSupervisor(client *apiClient, options runOptions, namespaces references, latest layers, command []string) *supervisor {
+	s := &supervisor{
+		runOptions: options, client: client, command: command, startedAt: time.Now(),
+		signals: make(chan os.Signal, 8), ignored: ignoredSignals(),
+	}
+	s.latest, s.namespaces, s.inGroup = latest, namespaces, options.rolling
+	s.uptime = func() time.Duration { return time.Since(s.startedAt) }
+	name, host := s.reportName()
+	s.watcher = newLayerWatcher(client, namespaces, name, host, s.notices.add)
+	if s.rolling {
+		s.watcher.id = rollingIDPrefix + s.watcher.id
+		s.link = s.newGroupLink()
+	}
+	return s
+}
+
 // chooseInitialSettings selects the latest settings. If the service has run with different ones
 // before, those become its fallback, and are used immediately if the latest are invalid.
 func (s *supervisor) chooseInitialSettings() error {
-	s.markCurrent()
+	var previous layers
 	err := s.latest.validate()
-	if err == errNoSettings || s.once {
-		return err
-	}
-
-	if previous, cacheErr := s.client.readCache(s.namespaces, s.cacheKey()...); cacheErr == nil {
-		s.restarted = true
-		if previous.validate() == nil && !previous.sameOutput(s.latest) {
-			s.fallbacks = []layers{previous}
+	if err != errNoSettings && !s.once {
+		cached, cacheErr := s.client.readCache(s.namespaces, s.cacheKey()...)
+		if s.restarted = cacheErr == nil; s.restarted && cached.validate() == nil {
+			previous = cached
 		}
 	}
-	if err == nil || s.fallbacks == nil {
+	if s.startWithLatest(previous); err == nil || s.fallbacks == nil {
 		return err
 	}
 	warnf("%v; starting with the previous settings", err)
-	s.rollBack()
+	s.giveUp(reasonInvalid)
 	s.fail(s.latest.invalidReason)
 	return nil
 }
@@ -113,13 +130,12 @@ func (s *supervisor) cacheKey() []string {
 
 // startWatching starts the namespace watchers.
 func (s *supervisor) startWatching(ctx context.Context) {
-	command, host := s.reportName()
-	s.watcher = newLayerWatcher(s.client, s.namespaces, command, host, s.notices.add)
 	if !s.once {
 		s.watcher.start(ctx, s.latest, s.newReports())
 	}
 	if s.rolling {
-		s.startListing(ctx)
+		s.publishStatus(false)
+		s.link.start(ctx)
 	}
 	if !s.once && s.client.delivery.files != nil {
 		s.fileTicker = time.Tick(2 * time.Second)
@@ -170,6 +186,7 @@ func (s *supervisor) run() error {
 		killed := hungUp || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
 		stoppedByUser := killed || s.signalled || pending != nil
 		failedProbation := len(s.fallbacks) > 0 && !stoppedByUser && !s.detector.isJob()
+		s.wasStopped = s.phase == phaseStopping || stoppedByUser
 
 		switch {
 		case s.phase == phaseStopping:
@@ -184,7 +201,7 @@ func (s *supervisor) run() error {
 			if err := s.latest.validate(); err != nil {
 				s.fail(s.latest.invalidReason)
 			} else {
-				s.advance() // includes changes that arrived while the child was exiting
+				s.takeLatest() // includes changes that arrived while the child was exiting
 			}
 		case err == nil:
 			// A command that completes is a job, and must never be rerun with older settings.
@@ -194,8 +211,9 @@ func (s *supervisor) run() error {
 			}
 			return nil
 		case failedProbation:
-			warnf("the application failed with %v within %v of receiving %s; using the previous settings until the next change",
-				err, s.probation, s.reject(err.Error()))
+			warnf("the application failed with %v after receiving %s; using the previous settings until the next change",
+				err, s.reject(err.Error()))
+		case !stoppedByUser && s.tryLatest(err):
 		default:
 			return err
 		}
@@ -205,20 +223,34 @@ func (s *supervisor) run() error {
 // reject rolls the current settings back, and returns a description of the change that has failed.
 func (s *supervisor) reject(reason string) string {
 	rejected := s.current
-	s.rollBack()
-	s.fail(func(int) string { return reason })
+	s.giveUp(reason)
 	return rejected.describeChange(s.current, s.namespaces)
 }
 
-// reasonExited is the only reason for a failure that leaves a service stopped.
-const reasonExited = "exited with status 0"
+// tryLatest reports whether the application, which has failed, now has the latest settings to try.
+func (s *supervisor) tryLatest(failure error) bool {
+	before := s.current
+	if !s.guess() {
+		return false
+	}
+	s.notices.add("the application fails with the last good settings (%v); trying %s",
+		failure, s.current.describeChange(before, s.namespaces))
+	return true
+}
+
+const (
+	// reasonExited is the only reason for a failure that leaves a service stopped.
+	reasonExited = "exited with status 0"
+	// reasonInvalid stands in for a reason that only the readers of one layer may see.
+	reasonInvalid = "the settings are invalid"
+)
 
 // reportEarlyExit reports the failure of a service that has exited with status 0 on probation. It is
 // not restarted, so a rollout would otherwise only see it disappear.
 func (s *supervisor) reportEarlyExit() {
-	warnf("the application exited with status 0 within %v of receiving %s; reporting the change as failed",
-		s.probation, s.reject(reasonExited))
-	s.updateTimer, s.queued = nil, false
+	warnf("the application exited with status 0 on probation with %s; reporting the change as failed", s.reject(reasonExited))
+	s.updateTimer, s.isQueued = nil, false
+	s.publishReports()
 	s.watcher.finish(s.newReports())
 }
 
@@ -260,21 +292,25 @@ func (s *supervisor) supervise() {
 	if s.child != nil {
 		exited = s.child.exited
 	}
+	var responses chan leaderResponse
+	if s.link != nil {
+		responses = s.link.responses
+	}
 	for {
 		s.publishReports()
-		verdicts := s.verdicts
+		results := s.results
 		if s.phase != phaseRunning { // an application that is exiting proves nothing
-			verdicts = nil
+			results = nil
 		}
 		select {
 		case change := <-s.watcher.changes:
 			s.receive(change)
 		case <-s.updateTimer:
-			s.update(false)
-		case listing := <-s.listings:
-			s.receiveListing(listing)
-		case err := <-verdicts:
-			s.receiveVerdict(err)
+			s.update()
+		case response := <-responses:
+			s.receiveResponse(response)
+		case result := <-results:
+			s.receiveResult(result)
 		case <-s.fileTicker:
 			s.repairFiles()
 		case sig := <-s.signals:
@@ -284,7 +320,9 @@ func (s *supervisor) supervise() {
 			s.forwardSignal(sig.(syscall.Signal))
 		case <-s.interruptTimer:
 			s.phase, s.interruptTimer, s.missedChange = phaseRunning, nil, false
-			s.update(false)
+			if !s.rolling {
+				s.update()
+			}
 		case <-s.killTimer:
 			s.notices.add("killing the application, which is still running %v after SIGTERM; raise -kill to wait longer", s.killTimeout)
 			s.child.signal(syscall.SIGKILL)
@@ -306,17 +344,15 @@ func (s *supervisor) supervise() {
 
 // receive takes in a change from a watcher.
 func (s *supervisor) receive(change layerChange) {
-	before := slices.Clone(s.latest)
 	s.latest[change.index] = change.layer
 	if err := s.client.writeCache(references{s.namespaces[change.index]}, layers{change.layer}); err != nil {
 		s.notices.add(cacheWarning, err)
 	}
-	if s.rolling && !before.sameOutput(s.latest) {
-		s.wasFailing, s.waitReason = false, ""
-		s.group.beginChange()
-		s.listTimer.Reset(0) // see who is there before anyone takes the change
+	if s.rolling {
+		s.compareWithLatest()
+	} else {
+		s.scheduleUpdate()
 	}
-	s.scheduleUpdate()
 	s.publishReports()
 	close(change.done)
 }
@@ -324,10 +360,10 @@ func (s *supervisor) receive(change layerChange) {
 // scheduleUpdate arms the update timer. It fires once the splay has elapsed and nothing has changed
 // for a second.
 func (s *supervisor) scheduleUpdate() {
-	s.queued, s.mustRetry = false, false
+	s.mustRetry = false
 	// The change has no effect if a later namespace overrides it, or if it undoes a rejected one.
 	if s.latest.sameOutput(s.current) {
-		s.skipChange()
+		s.cancelUpdate()
 		return
 	}
 	if s.updateTimer == nil {
@@ -340,23 +376,16 @@ func (s *supervisor) postponeUpdate(d time.Duration) {
 	s.updateTimer, s.updateAt = time.After(d), time.Now().Add(d)
 }
 
-func (s *supervisor) isUpdatePending() bool { return s.updateTimer != nil || s.queued }
-
-// skipChange takes the latest settings, which give the application what it already has.
-func (s *supervisor) skipChange() {
-	s.markCurrent()
+// cancelUpdate takes the latest settings, which need no update.
+func (s *supervisor) cancelUpdate() {
+	s.skipChange()
 	s.updateTimer, s.missedChange = nil, false
-	if s.unhealthy != nil {
-		s.wasFailing = s.rolling // or its state would hold up the instances that the change affects
-	} else if !s.onProbation {
-		s.passed = s.current
-	}
 }
 
 // update applies the latest settings, or postpones that, or reports why it does not apply them.
-// With -rolling, it joins the queue unless hasTurn is set.
-func (s *supervisor) update(hasTurn bool) {
-	s.updateTimer, s.queued = nil, false
+// With -rolling, the leader decides that instead.
+func (s *supervisor) update() {
+	s.updateTimer = nil
 	switch {
 	case s.latest.sameOutput(s.attempted), s.phase == phaseRestarting && s.takesLatest:
 		return
@@ -373,7 +402,7 @@ func (s *supervisor) update(hasTurn bool) {
 		return
 	}
 	if s.latest.sameOutput(s.current) { // a rollback has led to the same settings
-		s.skipChange()
+		s.cancelUpdate()
 		return
 	}
 
@@ -393,40 +422,18 @@ func (s *supervisor) update(hasTurn bool) {
 		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(s.probation)
 		return
 	}
-	if !s.probeBeforeChange() {
-		return
-	}
-	s.wasFailing = s.rolling && !s.wasHealthy
-	if s.rolling && s.wasHealthy && !hasTurn {
-		s.queued = true
-		s.listTimer.Reset(0)
-		return
-	}
-	s.apply()
+	s.apply(s.latest)
 }
 
-// apply writes the files for the latest settings, and restarts or signals the child. A service keeps
-// running if its new files are rejected.
-func (s *supervisor) apply() {
-	if err := s.files.install(s.latest, s.stopSignals()); err != nil {
-		_, stopping := errors.AsType[signalError](err)
-		failed, _ := errors.AsType[installError](err)
-		if stopping {
-			s.postponeUpdate(time.Second)
-		} else {
-			if !s.mustRetry || !failed.mayPass {
-				s.notices.add("%v; keeping the current settings", err)
-			}
-			s.fail(func(int) string { return err.Error() })
-		}
-		s.mustRetry = failed.mayPass
-		if !s.onProbation {
+// apply writes the files for the next settings, which are the latest or those of a turn, and restarts
+// or signals the child. A service keeps running if the settings or its new files are rejected.
+func (s *supervisor) apply(next layers) {
+	if !s.install(next) {
+		if s.status.Health != healthTrying {
 			s.releaseRestartLock()
 		}
 		return
 	}
-
-	s.mustRetry = false
 	action := "restarting the application"
 	switch {
 	case s.reloadSignal != 0:
@@ -436,25 +443,53 @@ func (s *supervisor) apply() {
 	case s.detector != nil && !s.restarted:
 		action += "; use -once for a job that must run only once"
 	}
-	s.notices.add("%s changed, %s", s.latest.describeChange(s.current, s.namespaces), action)
+	s.notices.add("%s changed, %s", next.describeChange(s.current, s.namespaces), action)
+
 	switch {
-	case s.inPlace:
-		s.advance()
-		s.reload()
 	case s.rolling: // a change that arrives while the child exits must wait for another turn
-		s.advance()
-		s.restart()
-	default:
-		s.restart()
-		s.takesLatest = true
+		s.takeTurn()
+	case s.inPlace:
+		s.takeLatest()
 	}
+	if s.inPlace {
+		s.reload()
+		return
+	}
+	s.restart()
+	s.takesLatest = !s.rolling
+}
+
+// install validates settings and writes their files. If that fails, it reports why and returns false.
+func (s *supervisor) install(next layers) bool {
+	err, reason := next.validate(), next.invalidReason
+	if err == nil {
+		err = s.files.install(next, s.stopSignals())
+		reason = func(int) string { return err.Error() }
+	}
+	failed, _ := errors.AsType[installError](err)
+	isRepeat := s.mustRetry && failed.mayPass
+	s.mustRetry = failed.mayPass
+	if _, stopping := errors.AsType[signalError](err); stopping || err == nil {
+		if stopping && !s.rolling {
+			s.postponeUpdate(time.Second)
+		}
+		return err == nil
+	}
+	if !isRepeat {
+		s.notices.add("%v; keeping the current settings", err)
+	}
+	s.fail(reason)
+	if s.rolling {
+		s.refuseTurn(err)
+	}
+	return false
 }
 
 // restart stops the child, so that run starts it with the current settings.
 func (s *supervisor) restart() {
 	s.stopJudging()
 	s.phase, s.takesLatest, s.restarted = phaseRestarting, false, true
-	s.onProbation, s.unhealthy = true, nil
+	s.setHealth(healthTrying, "")
 	s.publishReports()
 	s.systemd.beginRestart()
 	s.killTimer = time.After(s.killTimeout)
@@ -583,51 +618,56 @@ func (s *supervisor) warnDeferredChange() {
 }
 
 // publishReports reports the current status to the server.
-func (s *supervisor) publishReports() { s.watcher.publish(s.newReports()) }
+func (s *supervisor) publishReports() {
+	s.watcher.publish(s.newReports())
+	if s.link != nil {
+		s.publishStatus(false)
+	}
+}
 
 // newReports returns the current status, one report per namespace.
 func (s *supervisor) newReports() []programReport {
-	reports := s.reports(s.status())
+	reports := s.reports(s.commonReport())
 	for i := range reports {
 		r := &reports[i]
 		if r.State == stateFailed && s.probe != nil { // staying up is not enough to be good
-			r.Revision = s.revisionOf(s.passed, i)
+			r.Revision = s.revisionOf(s.passed.layers, i)
 		}
 		if r.State == stateRunning && s.stale != nil {
 			r.Reason = s.stale[i]
 		}
-		if s.rolling && s.isUpdatePending() && r.State != stateNextStart {
+		if s.isQueued && r.State != stateNextStart {
 			// Every version of -wait then counts it as pending. For 0, a node would use the ETag.
 			r.Seen = max(r.Revision, 1)
 		}
-		if s.wasFailing {
-			r.Reason = strings.TrimSuffix(reasonWasFailing+"; "+r.Reason, "; ")
-		}
+		r.PID, r.Unprobed = os.Getpid(), s.probe == nil
 	}
 	return reports
 }
 
-// status returns the part of a report that is the same for every layer.
-func (s *supervisor) status() programReport {
+// commonReport returns the part of a report that is the same for every layer.
+func (s *supervisor) commonReport() programReport {
 	until := func(t time.Time) *time.Time { return new(t.UTC().Truncate(time.Millisecond)) }
 	switch {
 	case s.detector.isJob(), s.missedChange:
 		return programReport{State: stateNextStart}
 	case s.phase == phaseRestarting && s.takesLatest:
 		return programReport{State: stateStarting}
-	case s.isUpdatePending() && s.rolling && s.onProbation: // no other instance may go down yet
+	case s.isQueued && s.status.Health == healthTrying:
 		return programReport{State: stateStarting}
 	case s.updateTimer != nil:
 		return programReport{State: stateWaiting, Until: until(s.updateAt)}
-	case s.queued:
+	case s.isQueued:
 		return programReport{State: stateWaiting, Reason: s.waitReason}
 	case s.failures != nil:
 		return programReport{State: stateFailed}
-	case s.fileErr != nil || s.unhealthy != nil:
-		return programReport{State: stateFailed, Reason: cmp.Or(s.fileErr, s.unhealthy).Error()}
+	case s.fileErr != nil:
+		return programReport{State: stateFailed, Reason: s.fileErr.Error()}
+	case s.unhealthy != "":
+		return programReport{State: stateFailed, Reason: s.unhealthy}
 	case s.phase == phaseRestarting, s.probationEnd.IsZero(): // or nothing has started yet
 		return programReport{State: stateStarting}
-	case s.onProbation:
+	case s.status.Health == healthTrying:
 		return programReport{State: stateStarting, Until: until(s.probationEnd)}
 	}
 	return programReport{State: stateRunning}

@@ -446,6 +446,12 @@ func (l label) claimsSameValue(other label) bool {
 	return l.ns == other.ns && !l.setAt.IsZero() && l.setAt.Equal(other.setAt)
 }
 
+// hasSameRecipients reports whether two secrets have the same recipients, as far as their labels tell.
+func (l label) hasSameRecipients(other label) bool {
+	isShared := func(k keyFingerprint) bool { return slices.Contains(other.recipients, k) }
+	return l.stanzas == other.stanzas && len(slices.DeleteFunc(slices.Clone(l.recipients), isShared)) == 0
+}
+
 func (l label) exists() bool { return l.ns != "" }
 
 // isForeign reports whether the secret belongs to a namespace other than ns.

@@ -152,6 +152,9 @@ func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error
 		}
 		return res, err
 	}
+	if cmd.Changes != nil {
+		notes = append(notes, s.rolloutNotes(c.caller, cmd.NS)...)
+	}
 	res, err = s.node.propose(cmd, c.deadline())
 	if res != nil {
 		c.setRevision(max(res.rev, s.store.applied().Revision))

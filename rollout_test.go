@@ -1,0 +1,297 @@
+// Tests of rollouts on a real leader, with instances that the tests play. The decisions are tested in
+// rollout_simulation_test.go, and real instances in run_rolling_test.go.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// addKey creates an API key with a role in some namespaces, and returns its secret.
+func (n *node) addKey(tb testing.TB, name, role string, namespaces ...string) string {
+	tb.Helper()
+	body, _ := json.Marshal(map[string]any{"role": role, "namespaces": namespaces})
+	var created issuedKey
+	if resp := n.request(tb, "PUT", "/api/v1/keys/"+name, string(body)); json.Unmarshal(resp.body, &created) != nil || created.Key == "" {
+		tb.Fatalf("API key %s: %v", name, resp)
+	}
+	return created.Key
+}
+
+// rollouts returns the verdicts that an API key sees.
+func (n *node) rollouts(tb testing.TB, key, query string) (list rolloutList) {
+	tb.Helper()
+	resp := mustDo(tb, "GET", n.url+rolloutsPath+"?"+query, key, "")
+	if err := json.Unmarshal(resp.body, &list); err != nil || resp.status != http.StatusOK {
+		tb.Fatalf("got %v (%v)", resp, err)
+	}
+	return list
+}
+
+// waitForRollout waits until the only group of a namespace has a state and a size, and has caught up
+// with the namespace.
+func (n *node) waitForRollout(tb testing.TB, ns string, state rolloutState, size int) (v rolloutVerdict) {
+	tb.Helper()
+	eventually(tb, waitTimeout, func() error {
+		latest, list := n.lastEvent(tb, ns).Revision, n.rollouts(tb, adminKey, "namespace="+ns)
+		if len(list.Items) == 1 {
+			if v = list.Items[0]; v.State == state && v.Size == size && v.layer(ns).Target == latest {
+				return nil
+			}
+		}
+		return fmt.Errorf("got %+v, want a group of %d that is %s at revision %d", list, size, state, latest)
+	})
+	return v
+}
+
+// A playedInstance is the only instance of a group.
+type playedInstance struct {
+	tb   testing.TB
+	node *node
+	key  string
+	in   checkIn
+}
+
+// playInstance joins a new group, and waits until that has passed the current settings.
+func playInstance(tb testing.TB, n *node, key string, layers ...string) *playedInstance {
+	tb.Helper()
+	p := &playedInstance{tb, n, key, checkIn{Command: "node", Layers: layers, ID: "r1-a", Name: "node@web1"}}
+	p.in.Health = healthTrying
+	p.until(func(r groupRecord) bool { return r.Target != nil })
+	p.pass(p.in.Record.Target)
+	return p
+}
+
+// until checks in until the group's record matches.
+func (p *playedInstance) until(matches func(groupRecord) bool) {
+	p.tb.Helper()
+	eventually(p.tb, waitTimeout, func() error {
+		p.in.Seq++
+		body, _ := json.Marshal(p.in)
+		var response checkInResponse
+		resp := mustDo(p.tb, "POST", p.node.url+rolloutsPath, p.key, string(body))
+		if err := json.Unmarshal(resp.body, &response); err != nil || resp.status != http.StatusOK || response.Rebuilding {
+			return fmt.Errorf("got %v (%v)", resp, err)
+		}
+		if p.in.Record = response.Record; !matches(response.Record) {
+			return fmt.Errorf("got %v", resp)
+		}
+		return nil
+	})
+}
+
+func (p *playedInstance) pass(settings revisions) {
+	p.tb.Helper()
+	p.in.instanceStatus = instanceStatus{Running: settings, Health: healthOK}
+	p.until(func(r groupRecord) bool { return r.Good.is(settings) })
+}
+
+// latest waits until the latest settings are the target, and returns them.
+func (p *playedInstance) latest() (latest revisions) {
+	p.tb.Helper()
+	for _, ns := range p.in.Layers {
+		latest = append(latest, p.node.lastEvent(p.tb, ns).Revision)
+	}
+	p.until(func(r groupRecord) bool { return r.Target.is(latest) })
+	return latest
+}
+
+// reject rejects settings, and returns the failure once the leader has dealt with it.
+func (p *playedInstance) reject(settings revisions) rolloutFailure {
+	p.tb.Helper()
+	p.in.Tried, p.in.Outcome, p.in.Reason = settings, trialInvalid, "it is sick"
+	p.until(func(r groupRecord) bool { return r.Failure.Rejected.is(settings) && !r.Failure.RollbackDue })
+	return p.in.Record.Failure
+}
+
+// TestLeaderRollback checks what the leader restores after a rejection, and when it must not.
+func TestLeaderRollback(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	newSecret := func(t *testing.T, ns, public string) string {
+		recipients, _ := parseRecipients(public)
+		secret, err := encryptSecret(recipients, ns, "string", "password")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return secret
+	}
+	s := newShell(t, adminKey, n)
+	ana, bob := s.newAgeKey("ana"), s.newAgeKey("bob")
+
+	type step = func(t *testing.T, ns string, p *playedInstance)
+	patch := func(body string) step {
+		return func(t *testing.T, ns string, _ *playedInstance) { n.patch(t, ns, body) }
+	}
+	putSecret := func(recipient string) step {
+		return func(t *testing.T, ns string, _ *playedInstance) { n.put(t, ns, "B", newSecret(t, ns, recipient)) }
+	}
+	request := func(method, path, body string) step {
+		return func(t *testing.T, ns string, _ *playedInstance) {
+			if resp := n.request(t, method, strings.ReplaceAll(path, "NS", ns), strings.ReplaceAll(body, "NS", ns)); resp.status/100 != 2 {
+				t.Fatal(resp)
+			}
+		}
+	}
+	passLatest := func(_ *testing.T, _ string, p *playedInstance) { p.pass(p.latest()) }
+	bad := patch(`{"A":"bad"}`)
+
+	for name, test := range map[string]struct {
+		role  string
+		steps []step
+		kept  string // part of the reason; if empty, A must be rolled back
+	}{
+		"keys":        {"app", []step{patch(`{"A":"bad","B":null,"C":"new"}`)}, ""},
+		"consul":      {"app", []step{request("PUT", "/v1/kv/NS/A", "bad")}, ""},
+		"secret":      {"app", []step{putSecret(ana), passLatest, bad, putSecret(ana)}, ""},
+		"temporary":   {"app", []step{request("PATCH", "/api/v1/config/NS?revert=1h", `{"A":"bad"}`)}, ""},
+		"reader":      {"reader", []step{bad}, "role app"},
+		"admin":       {"admin", []step{bad}, "role app"},
+		"plaintext":   {"app", []step{bad, putSecret(ana)}, "plaintext"},
+		"list":        {"app", []step{patch(`{"A":"bad","AGE_RECIPIENTS":"` + ana + `"}`)}, "who can decrypt"},
+		"recipients":  {"app", []step{putSecret(ana), passLatest, bad, putSecret(bob)}, "who can decrypt"},
+		"rollback":    {"app", []step{request("PATCH", "/api/v1/config/NS?comment=Rolled+back:+x", `{"A":"bad"}`)}, "itself a rollback"},
+		"temp-before": {"app", []step{request("PATCH", "/api/v1/config/NS?revert=1h", `{"A":"debug"}`), passLatest, bad}, "temporary"},
+		"rules":       {"app", []step{bad, request("PATCH", "/api/v1/config/NS.rules", `{"RULES_FOR":"NS","A":"bad"}`)}, "refused"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "rejected-" + name
+			n.patch(t, ns, `{"A":"good","B":"plain"}`)
+			p := playInstance(t, n, n.addKey(t, ns, test.role, ns), ns)
+			for _, step := range test.steps {
+				step(t, ns, p)
+			}
+			rejected, good := p.latest(), p.in.Record.Good[0]
+			failure := p.reject(rejected)
+			last := n.lastEvent(t, ns)
+			if test.kept != "" {
+				verdict := n.waitForRollout(t, ns, rolloutFailed, 1)
+				if last.Revision != rejected[0] || !strings.Contains(verdict.Kept, test.kept) || verdict.layer(ns).Failed == nil {
+					t.Errorf("got %+v and %+v, want the change kept because of %q", last, verdict, test.kept)
+				}
+				return
+			}
+			diff := n.listAll(t, "/api/v1/config/"+ns, map[string][]string{"diff": {fmt.Sprint(ns, "@", good)}})
+			if len(diff) > 0 || last.Actor != ns || last.Comment != "Rolled back: node@web1 failed: it is sick" || failure.RolledBackIn.at(0) != last.Revision {
+				t.Errorf("got %+v, %+v and the differences %s; want a rollback", failure, last, diff)
+			}
+			p.pass(p.latest())
+			list := n.rollouts(t, adminKey, fmt.Sprintf("namespace=%s&revision=%d", ns, rejected[0]))
+			if list.ReplacedIn != last.Revision || list.Items[0].Outcome != changeFailed || list.Items[0].State != rolloutComplete {
+				t.Errorf("got %+v, want the failure remembered", list)
+			}
+		})
+	}
+}
+
+// TestRollbackChanges checks the rules of a rollback that depend on time or on later writes.
+func TestRollbackChanges(t *testing.T) {
+	t.Parallel()
+	w := newTestStore(t, t.TempDir())
+	write := func(ns, actor string, pairs ...string) uint64 {
+		cmd := &command{Op: opPatch, NS: ns, Actor: actor, Time: time.Now().UnixNano()}
+		for pair := range slices.Chunk(pairs, 2) {
+			cmd.Changes = append(cmd.Changes, change{pair[0], &pair[1], "string"})
+		}
+		return w.apply(cmd)[0].rev
+	}
+	check := func(ns string, good, rejected uint64, after time.Duration, want string) {
+		t.Helper()
+		var got []string
+		err := w.st.view(func(v *view) error {
+			changes, err := v.rollbackChanges(ns, good, rejected, time.Now().Add(after))
+			for _, ch := range changes {
+				got = append(got, ch.Key+"="+*ch.Value)
+			}
+			return err
+		})
+		if slices.Sort(got); !strings.Contains(fmt.Sprint(got, err), want) {
+			t.Errorf("%s@%d to %d: got %v, %v; want %s", ns, rejected, good, got, err, want)
+		}
+	}
+
+	good := write("web", "ana", "COUNT", "1", "PASSWORD", "1", "USER", "1")
+	write("web", "ana", "PASSWORD", "2", "USER", "2")
+	rejected := write("web", "ana", "COUNT", "2")
+	check("web", good, rejected, 59*time.Minute, "[COUNT=1 PASSWORD=1 USER=1] <nil>")
+	check("web", good, rejected, 61*time.Minute, "over an hour old")
+	check("web", good+10, rejected, 0, "history is unavailable")
+	check("web", good, 0, 0, "deleted")
+	write("web", "ana", "COUNT", "3")
+	check("web", good, rejected, 0, "[PASSWORD=1 USER=1] <nil>")
+	write("web", "ana", "PASSWORD", "3")
+	check("web", good, rejected, 0, "some of its keys")
+
+	check("api", write("api", "ana", "A", "1"), write("api", internalActor, "A", "2"), 0, "scheduled revert")
+	check(namesNamespace, write(namesNamespace, "ana", "bob", "1"), write(namesNamespace, "ana", "bob", "2"), 0, "who can decrypt")
+}
+
+// TestRolloutLayers checks a rollback of two layers, and that a verdict reveals only readable ones.
+func TestRolloutLayers(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	leader, followers := c.roles()
+	n := followers[0]
+	for _, ns := range []string{"common", "web", "api"} {
+		n.put(t, ns, "A", "good")
+	}
+	web := playInstance(t, n, c.putAPIKey("web", `{"role":"app","namespaces":["common","web"]}`), "common", "web")
+	api := playInstance(t, n, c.putAPIKey("api", `{"role":"app","namespaces":["api"],"reads":["common"]}`), "common", "api")
+	if resp := mustDo(t, "PUT", n.url+"/api/v1/config/web/A", web.key, `{"value":"x"}`); resp.status != http.StatusForbidden {
+		t.Errorf("a write with the role app: got %v", resp)
+	}
+	if resp := mustDo(t, "POST", n.url+rolloutsPath, api.key, `{"command":"x","layers":["web"],"id":"a","name":"a","health":"trying"}`); resp.status != http.StatusForbidden {
+		t.Errorf("a check-in for another namespace: got %v", resp)
+	}
+
+	// A layer that the API key only reads keeps the whole change stored.
+	n.put(t, "common", "A", "bad")
+	n.put(t, "api", "HIDDEN", "bad")
+	if failure := api.reject(api.latest()); failure.Kept != keptWithoutRole || n.get(t, "api", "HIDDEN").Value != "bad" {
+		t.Errorf("got %+v, want no rollback", failure)
+	}
+	eventually(t, waitTimeout, func() error {
+		metrics := string(leader.request(t, "GET", "/metrics", "").body)
+		if !strings.Contains(metrics, `confman_rollouts{state="failed"} 1`) || !strings.Contains(metrics, "confman_unknown_outcomes_total 0") {
+			return fmt.Errorf("got metrics:\n%s", metrics)
+		}
+		return nil
+	})
+	seen := n.rollouts(t, web.key, "")
+	if text := fmt.Sprint(seen.Items); len(seen.Items) != 2 || !strings.Contains(text, "by ops@test (A)") || strings.Contains(text, "HIDDEN") {
+		t.Errorf("a reader of common sees %s", text)
+	}
+	if log := leader.logOutput(); !strings.Contains(log, "rollout has stopped") || strings.Contains(log, rolloutsPath+`","status":200`) {
+		t.Errorf("want the failure in the leader's log, and no check-in:\n%s", log)
+	}
+
+	n.put(t, "web", "A", "bad")
+	failure := web.reject(web.latest())
+	if slices.Contains(failure.RolledBackIn, 0) || n.get(t, "common", "A").Value != "good" || n.get(t, "web", "A").Value != "good" {
+		t.Errorf("got %+v, want both layers rolled back", failure)
+	}
+}
+
+// TestAppRoleNeedsEveryNode checks that the first API key with the role app waits for all nodes.
+func TestAppRoleNeedsEveryNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	leader, followers := c.roles()
+	followers[0].stop()
+	if resp := leader.request(t, "PUT", "/api/v1/keys/shop", `{"role":"app"}`); resp.status != http.StatusConflict {
+		t.Errorf("got %v, want a conflict", resp)
+	}
+	followers[0].start()
+	c.waitReady()
+	c.putAPIKey("shop", `{"role":"app"}`)
+	followers[0].stop()
+	c.leader().addKey(t, "second", "app", "web")
+}

@@ -1,0 +1,341 @@
+// This file reports the leader's verdicts on rollouts: at GET /api/v1/rollouts, and in a note on a
+// write. The CLI and the web UI show them, and draw no conclusions of their own.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A rolloutList is the response of GET /api/v1/rollouts.
+type rolloutList struct {
+	Items []rolloutVerdict `json:"items"`
+	Known bool             `json:"known"` // false without a leader, or if it is new or of an older release
+
+	// ReplacedIn is the first revision that changed a key which the one in ?revision had written.
+	ReplacedIn uint64 `json:"replacedIn,omitzero"`
+}
+
+// A rolloutVerdict is the state of one group.
+type rolloutVerdict struct {
+	Actor    string         `json:"actor"`
+	Command  string         `json:"command"`
+	IDPrefix string         `json:"idPrefix"` // of its instances' reports
+	State    rolloutState   `json:"state"`
+	Reason   string         `json:"reason,omitzero"` // if paused or failed
+	Size     int            `json:"size"`
+	Passed   int            `json:"passed"`
+	Unprobed int            `json:"unprobed"`
+	Layers   []layerVerdict `json:"layers"` // those that the caller can read
+
+	LastFailure string `json:"lastFailure,omitzero"` // even if it is over
+	Kept        string `json:"kept,omitzero"`        // why the leader did not roll it back
+
+	Outcome changeOutcome `json:"outcome,omitzero"` // of the change in ?revision
+}
+
+// A layerVerdict is the part of a verdict that only the readers of one layer may see.
+type layerVerdict struct {
+	Namespace string         `json:"namespace"`
+	Good      uint64         `json:"good"`
+	GoodAt    uint64         `json:"goodAt"` // the revision at which to read the last good settings; 0 if none
+	Target    uint64         `json:"target"`
+	RollsBack bool           `json:"rollsBack"`       // every instance has the role app here
+	Failed    []failedChange `json:"failed,omitzero"` // if paused or failed: the first rollout that was
+
+	Detail       string `json:"detail,omitzero"`       // of LastFailure
+	RolledBackIn uint64 `json:"rolledBackIn,omitzero"` // likewise
+}
+
+// A failedChange is a revision in a rollout that has failed or paused.
+type failedChange struct {
+	Revision uint64   `json:"revision"`
+	Actor    string   `json:"actor"`
+	Keys     []string `json:"keys"`
+}
+
+// A changeOutcome is what has become of one revision in one group.
+type changeOutcome string
+
+const (
+	changePending      changeOutcome = "pending"
+	changePassed       changeOutcome = "passed"
+	changeFailed       changeOutcome = "failed"
+	changeReplaced     changeOutcome = "replaced"     // it was overwritten before it had passed
+	changePartial      changeOutcome = "partial"      // it has passed, except on instances with faults of their own
+	changeInconclusive changeOutcome = "inconclusive" // pending, and tried only by instances that were failing before
+)
+
+// listRollouts serves GET /api/v1/rollouts.
+func (s *server) listRollouts(c *request) error {
+	ns := c.query.Get("namespace")
+	revision, err := c.uintParam("revision", 0)
+	switch {
+	case err != nil:
+		return err
+	case c.query.Has("namespace") && !validNamespace(ns):
+		return errBadRequest.quotef("invalid namespace %q; "+namespaceSyntax, truncate(ns, 140))
+	case c.query.Has("revision") && ns == "":
+		return errBadRequest.errorf("revision requires namespace")
+	case ns != "" && !c.caller.can(reader, ns):
+		return errForbidden.errorf("this API key is limited to other namespaces")
+	}
+
+	var list rolloutList
+	if leader := s.node.leaderID(); leader != "" && leader != s.node.id {
+		c.untimed = true // an unreachable leader delays the response
+		query := url.Values{"namespace": {ns}, "revision": {strconv.FormatUint(revision, 10)}}
+		rpc := peerRequest{id: leader, path: "/rollouts?" + query.Encode(), timeout: rpcTimeout}
+		if s.node.network.send(c.r.Context(), rpc, &list) != nil {
+			list = rolloutList{}
+		}
+	} else if list, err = s.node.listRollouts(ns, revision); err != nil {
+		return err
+	}
+	list.Items = c.caller.visibleVerdicts(list.Items)
+	return c.sendJSON(http.StatusOK, list)
+}
+
+// handleRolloutsRPC serves a follower's listRollouts.
+func (n *raftNode) handleRolloutsRPC(_ context.Context, q url.Values) (any, error) {
+	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
+	return n.listRollouts(q.Get("namespace"), revision)
+}
+
+// listRollouts returns the verdicts on the groups that have ns as a layer, or on all if ns is empty.
+// Unless revision is 0, they include its outcome.
+func (n *raftNode) listRollouts(ns string, revision uint64) (list rolloutList, err error) {
+	groups, since, isLeader := n.rolloutGroups()
+	list.Known = isLeader && time.Since(since) >= leaderWarmUp
+	if revision != 0 {
+		// A later write cannot become the last good settings in the time that this call takes.
+		if list.ReplacedIn, err = inView(n.store, func(v *view) uint64 { return v.replacedIn(ns, revision) }); err != nil {
+			return list, err
+		}
+	}
+	for _, g := range groups {
+		layer := slices.Index(g.layers, reference{ns: ns})
+		if ns != "" && layer < 0 {
+			continue
+		}
+		g.mu.Lock()
+		if len(g.members) > 0 || g.state.needsAttention() {
+			verdict := g.describe()
+			if revision != 0 {
+				verdict.Outcome = g.outcome(layer, revision, list.ReplacedIn)
+			}
+			list.Items = append(list.Items, verdict)
+		}
+		g.mu.Unlock()
+	}
+	slices.SortFunc(list.Items, func(a, b rolloutVerdict) int {
+		return cmp.Or(cmp.Compare(a.Actor, b.Actor), cmp.Compare(a.Command, b.Command), cmp.Compare(a.IDPrefix, b.IDPrefix))
+	})
+	return list, nil
+}
+
+// replacedIn returns the first revision that changed a key of ns which revision had written, or 0.
+func (v *view) replacedIn(ns string, revision uint64) (first uint64) {
+	own, _ := v.writesBetween(ns, revision-1, revision)
+	for _, e := range own {
+		r := v.recordOrTombstone(entryKey(ns, e.Key))
+		if r == nil || r.rev <= revision {
+			continue
+		}
+		if next := v.searchHistory(r.history, func(_ uint64, id eventID) bool { return id.Rev > revision }); next != nil {
+			first = min(cmp.Or(first, next.id.Rev), next.id.Rev)
+		}
+	}
+	return first
+}
+
+// outcome returns what has become of a revision of one layer. replacedIn is as in rolloutList.
+func (g *rolloutGroup) outcome(layer int, revision, replacedIn uint64) changeOutcome {
+	// A revision beyond the latest is from before a restore.
+	includes := func(r revisions) bool { return revision <= r.at(layer) && r.at(layer) <= g.facts.latest.at(layer) }
+	isRejected := includes(g.Failure.Rejected)
+	if !g.isRebuilt {
+		return changePending
+	}
+	if !includes(g.Good) {
+		isAiling := func(m *groupMember) bool { return g.hasFailed(m) && m.WasFailing }
+		switch {
+		case g.Failure.RollbackDue && len(g.members) > 0: // so that the verdict can include the rollback
+			return changePending
+		case isRejected || g.state == rolloutFailed && includes(g.Target):
+			return changeFailed
+		case g.Halt == "" && g.find(isAiling) != nil && g.count(isAiling) == g.count(g.isExposed):
+			return changeInconclusive
+		}
+		return changePending
+	}
+
+	if replacedIn != 0 && g.Good[layer] >= replacedIn {
+		if isRejected {
+			return changeFailed
+		}
+		return changeReplaced
+	}
+	outcome := changePassed
+	for _, m := range g.members {
+		switch {
+		case m.Health == healthFailing && (includes(m.Running) || g.hasFailed(m)), !includes(m.Running) && g.hasRejected(m):
+			outcome = changePartial
+		case !includes(m.Running):
+			return changePending
+		}
+	}
+	return outcome
+}
+
+// describe returns the verdict on a group that the caller has locked.
+func (g *trackedGroup) describe() rolloutVerdict {
+	verdict := rolloutVerdict{
+		Actor: g.key.actor, Command: g.key.command, IDPrefix: g.idPrefix, State: g.state, Reason: g.reason,
+		Size: len(g.members), Passed: g.count(g.hasPassed), Unprobed: g.count(func(m *groupMember) bool { return m.Unprobed }),
+		LastFailure: g.Failure.Reason, Kept: g.Failure.Kept,
+	}
+	for i, ref := range g.layers {
+		if ref.isPast() {
+			continue
+		}
+		layer := layerVerdict{
+			Namespace: ref.ns, Good: g.Good.at(i), GoodAt: g.goodRevision(i), Target: g.Target.at(i),
+			RollsBack:    ref.ns != namesNamespace && g.find(func(m *groupMember) bool { return !m.isApp[i] }) == nil,
+			RolledBackIn: g.Failure.RolledBackIn.at(i),
+		}
+		if g.Failure.Details != nil {
+			layer.Detail = g.Failure.Details[i]
+		}
+		if g.state.needsAttention() && g.failed != nil {
+			layer.Failed = g.failed[i]
+		}
+		verdict.Layers = append(verdict.Layers, layer)
+	}
+	return verdict
+}
+
+// failedChanges returns, by layer and oldest first, the revisions of the first rollout that failed,
+// or else of the open one. It omits those that the same rollout has overwritten.
+func (g *trackedGroup) failedChanges(v *view) [][]failedChange {
+	const maxListed = 20 // revisions of a layer
+	if g.Good == nil || !g.isOpen() {
+		return nil
+	}
+	failed := make([][]failedChange, len(g.layers))
+	for i, ref := range g.layers {
+		good, last := g.goodRevision(i), g.Target[i]
+		if g.Culprit != nil {
+			last = g.Culprit[i]
+		}
+		writes, _ := v.writesBetween(ref.ns, good, last) // fails if the layer has not changed
+		lastWrite := lastWrites(writes)
+		for _, e := range slices.Backward(writes) {
+			if lastWrite[e.Key] != e {
+				continue
+			}
+			if n := len(failed[i]); n == 0 || failed[i][n-1].Revision != e.Revision {
+				failed[i] = append(failed[i], failedChange{Revision: e.Revision, Actor: e.Actor})
+			}
+			change := &failed[i][len(failed[i])-1]
+			change.Keys = append(change.Keys, e.Key)
+		}
+		failed[i] = failed[i][:min(len(failed[i]), maxListed)]
+	}
+	return failed
+}
+
+// visibleVerdicts returns the verdicts with only the layers that the caller can read, and without
+// those that have none.
+func (k caller) visibleVerdicts(verdicts []rolloutVerdict) []rolloutVerdict {
+	visible := []rolloutVerdict{}
+	for _, v := range verdicts {
+		v.Layers = slices.DeleteFunc(slices.Clone(v.Layers), func(l layerVerdict) bool { return !k.can(reader, l.Namespace) })
+		if len(v.Layers) > 0 {
+			visible = append(visible, v)
+		}
+	}
+	return visible
+}
+
+// troubledRollouts returns the verdicts on paused and failed rollouts. Only the leader has any.
+func (n *raftNode) troubledRollouts() []rolloutVerdict {
+	if verdicts := n.rollouts.troubled.Load(); verdicts != nil {
+		return *verdicts
+	}
+	return nil
+}
+
+// rolloutNotes tells the author of a change that an earlier one to its namespace has not rolled out.
+func (s *server) rolloutNotes(who caller, ns string) (notes []string) {
+	const maxNotes = 3
+	for _, v := range s.node.troubledRollouts() {
+		if v.layer(ns).Namespace == "" || len(notes) == maxNotes {
+			continue
+		}
+		for _, visible := range who.visibleVerdicts([]rolloutVerdict{v}) {
+			notes = append(notes, "before this change, the "+visible.String())
+		}
+	}
+	return notes
+}
+
+// layer returns the part of the verdict about a namespace, or the zero value.
+func (v rolloutVerdict) layer(ns string) layerVerdict {
+	if i := slices.IndexFunc(v.Layers, func(l layerVerdict) bool { return l.Namespace == ns }); i >= 0 {
+		return v.Layers[i]
+	}
+	return layerVerdict{}
+}
+
+// subject names the group in a message.
+func (v rolloutVerdict) subject() string {
+	return fmt.Sprintf("rollout to %s (API key %s)", v.Command, v.Actor)
+}
+
+func (v rolloutVerdict) String() string {
+	if !v.State.needsAttention() {
+		return fmt.Sprintf("%s is %s, with %d of %d instances up to date",
+			v.subject(), strings.ReplaceAll(string(v.State), "-", " "), v.Passed, v.Size)
+	}
+	text := fmt.Sprintf("%s %s", v.subject(), v.State)
+	if changes := v.failedChanges(); changes != "" {
+		text += " at " + changes
+	}
+	if text += ": " + v.Reason; v.Reason != v.LastFailure {
+		return text
+	}
+	if text += v.details(); v.Kept != "" {
+		text += "; the leader did not roll it back, because " + v.Kept
+	}
+	return text
+}
+
+// details returns what the layers add to LastFailure, each preceded by a colon.
+func (v rolloutVerdict) details() (text string) {
+	for _, l := range v.Layers {
+		if l.Detail != "" && !strings.Contains(v.LastFailure+text, l.Detail) {
+			text += ": " + l.Detail
+		}
+	}
+	return text
+}
+
+// failedChanges describes the failed revisions, as in "web@35 by ana (LOG_LEVEL, PORT)".
+func (v rolloutVerdict) failedChanges() string {
+	var parts []string
+	for _, l := range v.Layers {
+		for _, change := range l.Failed {
+			parts = append(parts, fmt.Sprintf("%s@%d by %s (%s)", l.Namespace, change.Revision, change.Actor, joinKeys(change.Keys)))
+		}
+	}
+	return truncate(strings.Join(parts, ", "), 500)
+}

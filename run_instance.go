@@ -1,0 +1,304 @@
+// This file holds the rules by which an instance of "confman run" judges its settings and chooses
+// the next ones. It does no I/O, so TestRolloutSimulation drives it as the supervisor does.
+//
+//   - An instance passes when it has stayed up for -healthy and its last three probes succeeded.
+//   - It stays on probation until it has passed or, with -rolling, until its whole group has.
+//   - After a failure it returns to its last good settings. If it passes there, it has rejected the
+//     change. If not, something else is broken, and it tries the change again once it recovers.
+//   - An instance that has never passed has nothing to return to.
+
+package main
+
+import (
+	"slices"
+	"time"
+)
+
+// probeStreak is how many probes make a verdict.
+const probeStreak = 3
+
+// A probeTally turns the probes of one set of settings into verdicts.
+type probeTally struct {
+	successes int // in a row
+	failures  int // since the -healthy period, or since the last success after a pass
+	hasPassed bool
+}
+
+// add counts an attempt, and returns the new verdict if it has changed. isStarting reports that the
+// attempt began during the -healthy period.
+func (t *probeTally) add(ok, isStarting bool) (_ instanceHealth, changed bool) {
+	if t.successes++; !ok {
+		t.successes = 0
+	}
+	switch {
+	case isStarting:
+	case !ok:
+		if t.failures++; t.failures == probeStreak {
+			t.hasPassed = false
+			return healthFailing, true
+		}
+	case t.hasPassed:
+		t.failures = 0
+	case t.successes >= probeStreak:
+		t.hasPassed, t.failures = true, 0
+		return healthOK, true
+	}
+	return "", false
+}
+
+// An instance tracks the settings of one application and how it has fared with them.
+type instance struct {
+	settingsState
+	status     instanceStatus
+	namespaces references
+	inGroup    bool // with -rolling
+	uptime     func() time.Duration
+
+	passed    labelledLayers // the last good settings, if any
+	unhealthy string         // why the application fails with the current settings, if it does
+
+	// These apply only in a group.
+	target     labelledLayers // the group's target, once it has been read
+	rejected   revisions      // what status.Rejections counts
+	isQueued   bool           // the latest settings wait for a turn
+	mayGuess   bool           // see guess
+	isGuessing bool
+}
+
+// labelledLayers are settings with the revisions by which the leader knows them. Those can differ
+// from the revisions of the layers, because many yield the same output.
+type labelledLayers struct {
+	layers
+	label revisions
+}
+
+// labelled labels settings with their own revisions.
+func (in *instance) labelled(ls layers) labelledLayers {
+	label := make(revisions, len(ls))
+	for i, l := range ls {
+		if !in.namespaces[i].isPast() {
+			label[i] = l.revision()
+		}
+	}
+	return labelledLayers{slices.Clone(ls), label}
+}
+
+func (in *instance) now() int64 { return max(in.uptime().Milliseconds(), 1) } // 0 means never
+
+func (in *instance) setHealth(health instanceHealth, reason string) {
+	in.status.Health, in.status.Since, in.unhealthy = health, in.now(), reason
+}
+
+// startWithLatest selects the latest settings for the first start. previous are the last good ones
+// of this host, or nil.
+func (in *instance) startWithLatest(previous layers) {
+	in.markCurrent()
+	in.status.Running = in.labelled(in.latest).label
+	if previous != nil && !previous.sameOutput(in.latest) {
+		in.fallbacks, in.passed = []layers{previous}, in.labelled(previous)
+	}
+	in.setHealth(healthTrying, "")
+}
+
+// startWithGood selects settings that the group or this host has passed for the first start.
+func (in *instance) startWithGood(good labelledLayers) {
+	in.current, in.attempted, in.passed, in.status.Running = good.layers, good.layers, good, good.label
+	in.setHealth(healthTrying, "")
+	in.compareWithLatest()
+	in.mayGuess = in.isQueued
+}
+
+// compareWithLatest must follow each change to the latest or the current settings of a group member.
+func (in *instance) compareWithLatest() {
+	if !in.inGroup {
+		return
+	}
+	if in.isQueued = false; in.latest.sameOutput(in.current) {
+		in.skipChange()
+		return
+	}
+	in.isQueued = in.failures == nil || !in.latest.sameOutput(in.attempted)
+	if in.labelled(in.latest).label.is(in.status.Running) { // a new server reuses the revisions
+		in.status.Running, in.target = make(revisions, len(in.latest)), labelledLayers{}
+	}
+}
+
+// skipChange takes the latest settings, which give the application what it already has.
+func (in *instance) skipChange() {
+	in.markCurrent()
+	if in.passed.layers != nil && in.passed.sameOutput(in.current) {
+		in.passed.layers = in.current
+	}
+	if !in.inGroup {
+		in.forgetFailure()
+	}
+}
+
+func (in *instance) forgetFailure() {
+	in.status.Tried, in.status.Outcome, in.status.Reason, in.status.Details = nil, "", "", nil
+}
+
+// takeLatest switches to the latest settings without a turn.
+func (in *instance) takeLatest() {
+	in.advance()
+	in.status.Running = in.labelled(in.latest).label
+	in.forgetFailure()
+	in.compareWithLatest()
+}
+
+// follow takes in the group's record, and returns the settings to take if isTurn. read returns the
+// settings with the given revisions, which were current at a revision of the store.
+func (in *instance) follow(r groupRecord, isTurn bool, read func(revisions, uint64) (layers, error)) (next layers, err error) {
+	if in.status.Tried.is(r.Good) && (in.status.Outcome == trialRejected || in.status.Outcome == trialInvalid) {
+		in.status.Behind = true
+	}
+	in.acceptIfGood(r)
+	if r.Target == nil || r.Target.is(in.status.Running) {
+		return nil, nil
+	}
+
+	if !in.target.label.is(r.Target) {
+		target := in.labelled(in.latest)
+		if !target.label.is(r.Target) {
+			if target.layers, err = read(r.Target, r.TargetAt); err != nil {
+				if isTurn {
+					in.refuse(r.Target, trialUnclear, "cannot read the settings", nil)
+				}
+				return nil, err
+			}
+		}
+		in.target = labelledLayers{target.layers, r.Target}
+	} else if !isTurn && in.status.Tried == nil {
+		return nil, nil // they have been compared
+	}
+	if in.target.sameOutput(in.current) { // no turn is needed, and nothing is proven
+		in.status.Running = r.Target
+		if len(in.fallbacks) == 0 && !in.status.OnTrial && in.passed.layers != nil {
+			in.passed.label = r.Target
+		}
+		in.forgetFailure()
+		in.acceptIfGood(r)
+		return nil, nil
+	}
+	if !isTurn {
+		return nil, nil
+	}
+	return in.target.layers, nil
+}
+
+// acceptIfGood ends the probation once both the instance and its group have a verdict.
+func (in *instance) acceptIfGood(r groupRecord) {
+	if !r.Good.is(in.status.Running) || in.status.Health == healthTrying {
+		return
+	}
+	if in.status.Health == healthOK {
+		in.passed, in.status.Behind = labelledLayers{in.current, in.status.Running}, false
+	}
+	in.fallbacks, in.status.OnTrial, in.status.WasFailing = nil, false, false
+}
+
+// beginTurn records the state in which a turn finds the instance.
+func (in *instance) beginTurn() {
+	if in.status.Health != healthTrying {
+		in.status.WasFailing = in.status.Health == healthFailing
+	}
+	in.status.TurnAt, in.mayGuess, in.isGuessing = in.now(), false, false
+}
+
+// takeTurn switches to the settings that follow has returned.
+func (in *instance) takeTurn() {
+	in.beginTurn()
+	in.fallbacks = nil
+	if in.passed.layers != nil && !in.passed.sameOutput(in.target.layers) {
+		in.fallbacks = []layers{in.passed.layers}
+	}
+	in.current, in.attempted, in.failures = in.target.layers, in.target.layers, nil
+	in.status.Running, in.status.OnTrial = in.target.label, true
+	in.forgetFailure()
+	in.setHealth(healthTrying, "")
+	in.compareWithLatest()
+}
+
+// refuse ends a turn whose settings the application cannot be given. details has one reason for
+// each layer, or is nil.
+func (in *instance) refuse(target revisions, outcome trialOutcome, reason string, details []string) {
+	in.beginTurn()
+	in.status.Tried, in.status.Outcome, in.status.Reason, in.status.Details = target, outcome, reason, details
+	in.compareWithLatest()
+}
+
+// miss records one failed probe. If the settings are not in question, it points to a dependency.
+func (in *instance) miss() {
+	if !in.status.OnTrial && !in.isGuessing {
+		in.status.MissedAt = in.now()
+	}
+}
+
+// pass records that the application works. It reports whether the application has recovered from
+// a failure that was not due to a change, which should then be tried again.
+func (in *instance) pass() (hasRecovered bool) {
+	in.setHealth(healthOK, "")
+	in.status.Behind = in.status.Behind || in.isGuessing
+	in.mayGuess, in.isGuessing = false, false
+	if !in.status.OnTrial {
+		in.passed, in.fallbacks = labelledLayers{in.current, in.status.Running}, nil
+	}
+	switch in.status.Outcome {
+	case trialReturning:
+		if !in.rejected.is(in.status.Tried) {
+			in.rejected, in.status.Rejections = in.status.Tried, 0
+		}
+		in.status.Outcome = trialRejected
+		in.status.Rejections++
+	case trialUnclear:
+		in.status.Outcome = trialRecovered
+		return true
+	}
+	return false
+}
+
+// mayReturn reports whether a failed probe calls for the last good settings.
+func (in *instance) mayReturn() bool {
+	return len(in.fallbacks) > 0 && in.passed.layers != nil && !in.passed.sameOutput(in.current)
+}
+
+// giveUp returns to the last good settings after a failure. After a crash, an instance that has none
+// returns to the ones before, if there is a fallback.
+func (in *instance) giveUp(reason string) {
+	tried := in.status.Running
+	if in.mayReturn() {
+		in.fallbacks, in.status.Running = []layers{in.passed.layers}, in.passed.label
+	}
+	in.rollBack()
+	in.fail(func(int) string { return reason })
+	if !in.isGuessing {
+		in.status.Tried, in.status.Outcome, in.status.Reason, in.status.Details = tried, trialReturning, reason, nil
+	}
+	in.status.OnTrial, in.isGuessing = false, false
+	in.setHealth(healthTrying, "")
+	in.compareWithLatest()
+}
+
+// guess switches a new instance that cannot run with its group's settings to the latest, which a new
+// version of the application may need. It does so once, and a failure there proves nothing.
+func (in *instance) guess() bool {
+	if !in.mayGuess || !in.isQueued || in.latest.validate() != nil {
+		return false
+	}
+	in.mayGuess, in.isGuessing = false, true
+	in.takeLatest()
+	in.setHealth(healthTrying, "")
+	return true
+}
+
+// keepFailing records a failure that no other settings would fix.
+func (in *instance) keepFailing(reason string) {
+	in.setHealth(healthFailing, reason)
+	in.fallbacks = nil
+	if in.status.Outcome == trialReturning {
+		in.status.Outcome = trialUnclear
+	}
+	if in.status.Tried == nil {
+		in.status.Reason = reason
+	}
+}
