@@ -535,10 +535,8 @@ func (r rollout) failure() string {
 		return fmt.Sprintf("the change was overwritten or undone in revision %d, so the instances do not run it", r.replacedIn)
 	}
 
-	if unfinished := slices.Concat(r.gone, r.pending); unfinished != nil {
-		reasons = slices.Concat([]string{"not done for " + apiKeysOf(unfinished)},
-			labelPrograms("gone", withPIDs(r.gone)), labelPrograms("pending", withPIDs(r.pending)))
-	}
+	reasons = slices.Concat(labelPrograms("gone ("+apiKeysOf(r.gone)+")", withPIDs(r.gone)),
+		labelPrograms("pending ("+apiKeysOf(r.pending)+")", withPIDs(r.pending)))
 	queued := slices.DeleteFunc(withPIDs(r.pending), func(p runningProgram) bool { return p.State != stateWaiting || p.Reason == "" })
 	reasons = append(reasons, formatProgramStates(queued, " is ")...)
 	for _, g := range r.groupsWith(changePending, changeInconclusive, changePartial) {

@@ -89,11 +89,11 @@ func TestRolloutFailure(t *testing.T) {
 		{after: "a:failed:1/2", want: "^node@a failed$", rollsBack: true},
 		{before: "a:failed:0/1", after: "a:failed:0/2", want: "^already failing before the change: node@a"},
 		{before: "a:failed:0/1 b:running:1", after: "a:failed:0/2 b:failed:1/2", want: "node@a, node@b failed", rollsBack: true},
-		{before: "a:running:1", after: "a:starting:2", want: "^-wait expired with 0 of 1 .*API key app; pending: node@a$", rollsBack: true},
-		{before: "a:running:1", want: "^0 of 1 .*gone: node@a$", rollsBack: true},
-		{before: "a:running:1 b:running:1", after: "b:running:2", want: "gone: node@a$"},
-		{before: "a.web:running:1 b.api:running:1", after: "b.api:running:2", want: "gone: node@a$", rollsBack: true},
-		{before: "a.web:running:1", after: "b.api:running:2", want: "gone: node@a$", rollsBack: true},
+		{before: "a:running:1", after: "a:starting:2", want: "^-wait expired with 0 of 1 .*pending .API key app.: node@a$", rollsBack: true},
+		{before: "a:running:1", want: "^0 of 1 .*gone .API key app.: node@a$", rollsBack: true},
+		{before: "a:running:1 b:running:1", after: "b:running:2", want: "gone .API key app.: node@a$"},
+		{before: "a.web:running:1 b.api:running:1", after: "b.api:running:2", want: "gone .API key app.: node@a$", rollsBack: true},
+		{before: "a.web:running:1", after: "b.api:running:2", want: "gone .API key app.: node@a$", rollsBack: true},
 		{before: "a:running:1", after: "a:running:3", want: "^$"},
 		{before: "a:running:1", after: "a:running:3", verdicts: rolloutList{ReplacedIn: 3}, want: "undone in revision 3"},
 
@@ -104,7 +104,7 @@ func TestRolloutFailure(t *testing.T) {
 		{verdicts: group(changePartial), want: "fail their probe"},
 		{verdicts: group(changeInconclusive), want: "^-wait expired"},
 		{after: "a" + rolling + ":running:2", want: "no leader has a verdict", rollsBack: true},
-		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone: node@a$", rollsBack: true},
+		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone .API key app.: node@a$", rollsBack: true},
 	} {
 		r := release{"web", 2, parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts, true)
 		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
@@ -139,6 +139,7 @@ func TestRollbackRefusesNewSecret(t *testing.T) {
 	n, ns := sharedNode(t), "rollback-encrypts"
 	n.patch(t, ns, `{"DB_USER":"a","DB_PASSWORD":"old"}`)
 	s := newShell(t, adminKey, n)
+	n.put(t, ns, recipientsKey, s.newAgeKey("ana"))
 	code, _, stderr := s.run("new", "set", ns, "DB_USER=b", "-secret", "DB_PASSWORD", "-wait", "30s", "-rollback")
 	if got := n.get(t, ns, "DB_USER").Value; code != 1 || got != "a" || !strings.Contains(stderr, "DB_PASSWORD to plaintext") {
 		t.Errorf("got status %d, %q and DB_USER=%s; want a refusal", code, stderr, got)

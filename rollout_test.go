@@ -99,7 +99,12 @@ func (p *playedInstance) latest() (latest revisions) {
 	for _, ns := range p.in.Layers {
 		latest = append(latest, p.node.lastEvent(p.tb, ns).Revision)
 	}
-	p.until(func(r groupRecord) bool { return r.Target.is(latest) })
+	p.until(func(r groupRecord) bool {
+		if p.in.Tried, p.in.Outcome = nil, ""; !r.Target.is(latest) && !r.Target.is(r.Good) {
+			p.in.Tried, p.in.Outcome = r.Target, trialUnclear // a paused rollout need not finish first
+		}
+		return r.Target.is(latest)
+	})
 	return latest
 }
 
@@ -269,7 +274,7 @@ func TestRolloutLayers(t *testing.T) {
 	if text := fmt.Sprint(seen.Items); len(seen.Items) != 2 || !strings.Contains(text, "by ops@test (A)") || strings.Contains(text, "HIDDEN") {
 		t.Errorf("a reader of common sees %s", text)
 	}
-	if log := leader.logOutput(); !strings.Contains(log, "rollout has stopped") || strings.Contains(log, rolloutsPath+`","status":200`) {
+	if log := leader.logOutput(); !strings.Contains(log, "rollout has stopped") || strings.Contains(log, "POST route="+rolloutsPath+" status=200") {
 		t.Errorf("want the failure in the leader's log, and no check-in:\n%s", log)
 	}
 

@@ -217,7 +217,7 @@ func TestRunProbation(t *testing.T) {
 			t.Errorf("got status %d, stderr %q; want a rollback", code, stderr)
 		}
 		svc.waitForExit(0)
-		svc.waitForStderr("within 1h0m0s")
+		svc.waitForStderr("reporting the change as failed")
 	})
 	t.Run("exit 0 without a rollback", func(t *testing.T) {
 		s, _ := start(t, "healthy-stays", "1h")
