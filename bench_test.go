@@ -9,6 +9,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -1049,6 +1050,70 @@ func BenchmarkPrograms(b *testing.B) {
 			b.ReportMetric(float64(quantile(f.latencies, 0.5))/1e6, "p50-ms")
 			b.ReportMetric(float64(f.latencies[len(f.latencies)-1])/1e6, "last-ms")
 		})
+	}
+}
+
+// BenchmarkRollouts measures the CPU time that a node spends on a -rolling group, idle and during a
+// change, at two sizes. The cost of an instance must not grow with the size of its group.
+func BenchmarkRollouts(b *testing.B) {
+	sizes, period := []int{500, 5000}, 20*time.Second
+	if testing.Short() {
+		sizes, period = []int{5, 50}, time.Second
+	}
+	for _, size := range sizes {
+		b.Run(fmt.Sprint("instances=", size), func(b *testing.B) {
+			n := startCluster(b, 1).nodes[0]
+			first := n.put(b, "fleet", "LEVEL", "first").Revision
+			var instances sync.WaitGroup
+			defer instances.Wait()
+			ctx, cancel := context.WithCancel(b.Context())
+			defer cancel()
+			for k := range size {
+				instances.Go(func() { playBenchInstance(ctx, b, n, k, first) })
+			}
+			measure := func(name string, wait func()) {
+				start, before := time.Now(), cpuTime(b, []int{n.cmd.Process.Pid})
+				wait()
+				cores := (cpuTime(b, []int{n.cmd.Process.Pid}) - before).Seconds() / time.Since(start).Seconds()
+				b.ReportMetric(100*cores, name+"-%cpu")
+				b.ReportMetric(1e6*cores/float64(size), name+"-µs/instance/s")
+			}
+			waitUntilComplete := func() {
+				for time.Sleep(time.Second); n.rollouts(b, adminKey, "").Items[0].State != rolloutComplete; {
+					time.Sleep(time.Second)
+				}
+			}
+			n.waitForRollout(b, "fleet", rolloutComplete, size)
+			measure("idle", func() { time.Sleep(period) })
+			n.put(b, "fleet", "LEVEL", "second")
+			measure("change", waitUntilComplete)
+			b.ReportMetric(0, "ns/op")
+		})
+	}
+}
+
+// playBenchInstance checks in as often as "confman run -rolling", and passes each change at its second
+// check-in with it.
+func playBenchInstance(ctx context.Context, tb testing.TB, n *node, number int, revision uint64) {
+	client := &apiClient{}
+	client.configure(savedLogin{URLs: []string{n.url}, Key: adminKey})
+	defer client.http.CloseIdleConnections()
+	in := checkIn{Command: "node", Layers: []string{"fleet"}, ID: fmt.Sprint("r1-", number), Name: fmt.Sprint("node@host", number)}
+	in.Running, in.Health = revisions{revision}, healthOK
+	for pause := rand.N(checkInInterval); sleepContext(ctx, pause); {
+		in.Seq++
+		response, err := client.checkIn(ctx, in)
+		if err != nil && ctx.Err() == nil {
+			tb.Error(err)
+			return
+		}
+		if in.Health = healthOK; !response.Rebuilding {
+			in.Record = response.Record
+		}
+		in.OnTrial = in.OnTrial && !in.Record.Good.is(in.Running)
+		if pause = in.Record.checkInPause(in.Running, in.Record.Target); response.Turn {
+			in.Running, in.Health, in.OnTrial, pause = in.Record.Target, healthTrying, true, 0
+		}
 	}
 }
 

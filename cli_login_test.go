@@ -173,7 +173,21 @@ func TestLoginLink(t *testing.T) {
 		}
 		return nil
 	})
+	// So does a host that has run with the link once, and a new one with what "key add" prints for it.
+	out = operator.wantInTerminal(0, "on a host", nil, "key", "add", "shop", "-role", "app")
+	hosts := []*shell{newHomeShell(t), newHomeShell(t)}
+	hosts[0].env = append(hosts[0].env, "CONFMAN_URL="+link)
+	hosts[1].env = append(hosts[1].env, regexp.MustCompile(`CONFMAN_URL=\S+`).FindString(out))
+	hosts[0].mustRun("run", "-once", "login-link", "--", "true")
+	ana.mustRun("set", "login-link", "NEW=1")
+
 	n.stop()
+	c.leader()
+	for i, host := range hosts {
+		if code, _, stderr := host.run("", "run", "-once", "login-link", "--", "printenv", "NEW"); code != 0 {
+			t.Errorf("host %d without the link's node: got status %d, %q", i, code, stderr)
+		}
+	}
 	if got := ana.mustRun("get", "login-link", "A"); got != "1" {
 		t.Errorf("after failover: got %q, want 1", got)
 	}

@@ -514,12 +514,12 @@ func TestKubernetesSync(t *testing.T) {
 
 		"pods that do not start": func(s *kubeScene) {
 			s.deploy(kubeDeployment, "replicas: 1")
-			s.change(1, "pending: secret/web.*rolled back", "set A=hang -wait 5s -rollback")
+			s.change(1, "pending .*: secret/web.*rolled back", "set A=hang -wait 5s -rollback")
 			s.waitState("secret/web", "running")
 			pods := s.wantPods(1, one) // a new pod that starts after the rollback may replace the old one
 			s.send("PATCH", "deployment/web", "spec: {progressDeadlineSeconds: 1}")
 			for _, value := range []string{"pull", "pending"} {
-				s.change(1, "pending: secret/web", "set -wait 6s A="+value)
+				s.change(1, "pending .*: secret/web", "set -wait 6s A="+value)
 				s.waitStarts(1, value)
 				s.waitData("secret/web", kubeData{"A": value})
 				s.waitState("secret/web", "starting")

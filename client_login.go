@@ -457,10 +457,12 @@ func containsAll(list, wanted []string) bool {
 	return !slices.ContainsFunc(wanted, func(s string) bool { return !slices.Contains(list, s) })
 }
 
+const nodeRefreshInterval = 24 * time.Hour
+
 // refreshNodes updates the discovered nodes of a login once a day, so that the client can fail over
 // to nodes that were added later. Errors are ignored, because the next command tries again.
 func (c *apiClient) refreshNodes(ctx context.Context, login savedLogin) {
-	if time.Since(login.NodesFetched) < 24*time.Hour || !allHTTPS(login.URLs) {
+	if time.Since(login.NodesFetched) < nodeRefreshInterval || !allHTTPS(login.URLs) {
 		return
 	}
 	nodes, err := c.discoverNodes(ctx, login.URLs)
@@ -552,6 +554,7 @@ func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
 		}
 	}
 	c.caFingerprint = ""
+	defer func(key string) { c.clusterKey = key }(c.clusterKey) // urls may include discovered nodes
 	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: ca})
 }
 

@@ -106,10 +106,10 @@ func TestRollbackAfterDisappearance(t *testing.T) {
 	defer wg.Wait()
 	n := sharedNode(t)
 	for i, test := range []struct{ other, flag, wantValue, wantStderr string }{
-		{"api@srv2", "-rollback", "new", "gone: api@srv1; not rolled back"},
-		{"api@srv2", "-revert=1h", "new", "gone: api@srv1\n"},
-		{"worker@srv2", "-rollback", "old", "gone: api@srv1; rolled back"},
-		{"worker@srv2", "-revert=1h", "old", "gone: api@srv1; rolled back"},
+		{"api@srv2", "-rollback", "new", "gone (API key ops@test): api@srv1; not rolled back"},
+		{"api@srv2", "-revert=1h", "new", "gone (API key ops@test): api@srv1\n"},
+		{"worker@srv2", "-rollback", "old", "gone (API key ops@test): api@srv1; rolled back"},
+		{"worker@srv2", "-revert=1h", "old", "gone (API key ops@test): api@srv1; rolled back"},
 	} {
 		ns, s := fmt.Sprint("disappearance-", i), newShell(t, adminKey, n)
 		n.put(t, ns, "LEVEL", "old")

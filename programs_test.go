@@ -278,9 +278,9 @@ func TestWaitDuringSplay(t *testing.T) {
 		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
 	}
 	send(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
-	s.mustFailAfterPreview(t, 1, "0 of 1 programs up to date; pending: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
+	s.mustFailAfterPreview(t, 1, "0 of 1 programs up to date; pending (API key ops@test): api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
 	send(`{"id":"a","revision":1,"seen":1,"state":"waiting","reason":"api@srv1 has failed","name":"api@srv3"}`)
-	s.mustFailAfterPreview(t, 1, "pending: api@srv3; api@srv3 is waiting: api@srv1 has failed", "set", ns, "LEVEL=queued", "-wait", "1s")
+	s.mustFailAfterPreview(t, 1, "pending (API key ops@test): api@srv3; api@srv3 is waiting: api@srv1 has failed", "set", ns, "LEVEL=queued", "-wait", "1s")
 	send(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed instances keep", "set", ns, "LEVEL=5", "-wait", "1m")
 	if _, out := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(out, "restarts: api@srv3") {
@@ -456,7 +456,7 @@ func TestWaitForSyncedObject(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	s.waitForPrograms(ns, "(?s)bash@pc.*secret/db")
 	code, _, stderr := s.run("", "set", ns, "LEVEL=2", "-wait", "1ms")
-	if code != 1 || !strings.HasSuffix(stderr, "0 of 1 programs up to date; pending: secret/db@shop\n") {
+	if code != 1 || !strings.HasSuffix(stderr, "0 of 1 programs up to date; pending (API key ops@test): secret/db@shop\n") {
 		t.Errorf("got status %d and %q, want only the object pending", code, stderr)
 	}
 }

@@ -50,6 +50,7 @@ const cacheWarning = "cannot cache the settings for offline starts: %v"
 // initialLayers fetches, caches and decrypts the settings of all namespaces. If no node responds in
 // time, it falls back to the cache.
 func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (ls layers, err error) {
+	refreshNodes := c.addCachedNodes(ctx)
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
@@ -74,8 +75,36 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 	if err := c.writeCache(namespaces, ls); err != nil {
 		warnf(cacheWarning, err)
 	}
+	refreshNodes()
 	ls.decrypt()
 	return ls, nil
+}
+
+// addCachedNodes lets a host that is given one node, as by a sign-in link, fail over to the others.
+// Call refresh once the cluster has responded: it discovers them again if a day has passed.
+func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
+	if c.fromLogin || !allHTTPS(c.urls) { // see refreshNodes and discoverNodes
+		return func() {}
+	}
+	given, cached := c.urls, savedLogin{}
+	path, pathErr := hashedCachePath("nodes", "nodes", c.clusterKey)
+	if data, err := os.ReadFile(path); pathErr == nil && err == nil && json.Unmarshal(data, &cached) == nil && allHTTPS(cached.Nodes) {
+		c.urls = uniqueStrings(given, cached.Nodes)
+	}
+	return func() {
+		if time.Since(cached.NodesFetched) < nodeRefreshInterval {
+			return
+		}
+		nodes, err := c.discoverNodes(ctx, given)
+		if err != nil {
+			return // the next start tries again
+		}
+		if c.urls = uniqueStrings(c.urls, nodes); pathErr == nil { // an unwritable cache has been reported
+			replaceFile(path, func(f *os.File) error {
+				return json.MarshalWrite(f, savedLogin{Nodes: nodes, NodesFetched: time.Now()})
+			})
+		}
+	}
 }
 
 // layersOf fetches the settings of all namespaces and prints their notes.

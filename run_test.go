@@ -465,6 +465,23 @@ func TestRunWaitsForServer(t *testing.T) {
 	}
 }
 
+// TestRunSkipsGarbledResponse checks that a response that cannot be parsed is not final.
+func TestRunSkipsGarbledResponse(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-garbled"
+	n.put(t, ns, "LEVEL", "1")
+	for _, body := range []string{`{"items":[{"key":"LEV`, `{"items":[1]}`} {
+		url, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Confman-Node", n.id)
+			w.Header().Set("ETag", `"1"`)
+			fmt.Fprint(w, body)
+		})
+		if got := newShell(t, adminKey, &node{url: url}, n).mustRun("run", "-once", ns, "--", "printenv", "LEVEL"); got != "1\n" {
+			t.Errorf("after %s: got %q from the next node, want 1", body, got)
+		}
+	}
+}
+
 // webProgram is the argument that turns the test binary into a web server that returns $LEVEL. It
 // exits with an error if LEVEL is "bad", and responds with 500 if it is "sick".
 const webProgram = "test-web-server"

@@ -113,6 +113,20 @@ groups:
         annotations:
           summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
+      - alert: ConfmanRolloutStopped
+        expr: max by (job, state) (confman_rollouts) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rollouts of {{ $labels.job }} are {{ $labels.state }}."
+          description: "The stored settings have not reached every instance. confman status names the change and the reason."
+      - alert: ConfmanInstancesFail
+        expr: sum by (job) (confman_failed_programs) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} instances without -rolling report a failure to {{ $labels.job }}."
+          description: "The next restart may start them with bad settings. Find them in the web UI, or with confman programs NAMESPACE."
       - alert: ConfmanSnapshotsFail
         expr: increase(confman_snapshot_failures_total[15m]) > 0
         labels: {severity: warning}

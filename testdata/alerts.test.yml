@@ -63,3 +63,28 @@ tests:
             exp_annotations:
               summary: "The certificate of node1 expires in 13d 0h 0m 0s."
               description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
+
+  # A rollout that is rolled back within seconds needs nobody. One that stays failed does.
+  - interval: 15s
+    input_series:
+      - series: 'confman_rollouts{job="confman", instance="node1", state="failed"}'
+        values: 0 1 0x6 1x30
+      - series: 'confman_failed_programs{job="confman", instance="node2"}'
+        values: 2x40
+    alert_rule_test:
+      - {alertname: ConfmanRolloutStopped, eval_time: 90s}
+      - alertname: ConfmanRolloutStopped
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: confman, state: failed, severity: warning}
+            exp_annotations:
+              summary: "1 rollouts of confman are failed."
+              description: "The stored settings have not reached every instance. confman status names the change and the reason."
+      - {alertname: ConfmanInstancesFail, eval_time: 2m}
+      - alertname: ConfmanInstancesFail
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: confman, severity: warning}
+            exp_annotations:
+              summary: "2 instances without -rolling report a failure to confman."
+              description: "The next restart may start them with bad settings. Find them in the web UI, or with confman programs NAMESPACE."
