@@ -87,7 +87,8 @@ type instanceStatus struct {
 
 	Tried      revisions    `json:"tried,omitzero"`      // the settings that it failed with
 	Outcome    trialOutcome `json:"outcome,omitzero"`    // of Tried
-	Rejections int          `json:"rejections,omitzero"` // of Tried
+	Rejections int          `json:"rejections,omitzero"` // how often Tried has had that outcome
+	Recoveries int          `json:"recoveries,omitzero"` // likewise
 	Reason     string       `json:"reason,omitzero"`     // for the readers of any layer
 	Details    []string     `json:"details,omitzero"`    // by layer, for the readers of that layer
 }
@@ -378,6 +379,12 @@ func (g *rolloutGroup) hasRejected(m *groupMember) bool {
 	return m.Tried.is(g.Target) && m.Turn == nil && isCertain
 }
 
+// isWornOut reports whether a member has failed with and without Target too often to try again. Its
+// application probably needs longer than -healthy to start.
+func (g *rolloutGroup) isWornOut(m *groupMember) bool {
+	return m.Tried.is(g.Target) && m.Outcome == trialRecovered && m.Recoveries > maxRetries
+}
+
 // isReplacement reports whether a member has started since the last turn, or since the turn of the
 // instance that was lost.
 func (g *rolloutGroup) isReplacement(m *groupMember) bool {
@@ -606,6 +613,9 @@ func (g *rolloutGroup) verdict() (rolloutState, string) {
 	if m := g.find(g.hasRejected); m != nil && !g.isOpen() {
 		return rolloutFailed, m.name + " failed with settings that the other instances have passed: " + m.Reason
 	}
+	if m := g.find(g.isWornOut); m != nil {
+		return rolloutPaused, m.name + " fails after every restart, with and without the change; raise its -healthy"
+	}
 	if m := g.find(isStuck); m != nil && m.Health == healthFailing {
 		return rolloutPaused, m.name + " fails with and without the change: " + m.Reason
 	} else if m != nil {
@@ -636,7 +646,7 @@ func (g *rolloutGroup) offerTurns(now time.Time) (wait string) {
 
 	// After a failure, only the instances that have failed may try again.
 	queue := slices.DeleteFunc(slices.Clone(g.members), func(m *groupMember) bool {
-		return m.Running.is(g.Target) || g.isExcused(m) || g.hasRejected(m) || isOverdue(m) ||
+		return m.Running.is(g.Target) || g.isExcused(m) || g.hasRejected(m) || g.isWornOut(m) || isOverdue(m) ||
 			g.Halt == haltLoss && !g.isReplacement(m)
 	})
 	wait = "other instances go first"

@@ -75,6 +75,7 @@ type simGroup struct {
 	instances []*simInstance // including those that have ended
 	leader    *rolloutGroup  // nil until an instance checks in
 
+	startup   time.Duration   // how long the application fails its probe after a start
 	replaces  bool            // a process manager replaces the instances that crash
 	lostTrack bool            // an instance has started without its group's record
 	losses    int             // instances that the schedule has ended with a change on trial
@@ -103,6 +104,7 @@ type simInstance struct {
 	appAt       time.Duration            // when it got them
 	probes      int
 	tally       probeTally
+	turns       map[string]int // by target
 	hasGuessed  bool
 	isInTurn    bool // it was healthy, and a turn has taken it down
 	crashedOnAt time.Duration
@@ -261,7 +263,7 @@ func (g *simGroup) live() []*simInstance {
 
 // join starts an instance, as supervisor.joinGroup does. cache may hold its host's last good settings.
 func (s *simulation) join(g *simGroup, cache layers) {
-	in := &simInstance{group: g, name: fmt.Sprint(g.name, len(g.instances)), startedAt: s.now, cache: cache, firstRan: map[string]time.Duration{}}
+	in := &simInstance{group: g, name: fmt.Sprint(g.name, len(g.instances)), startedAt: s.now, cache: cache, firstRan: map[string]time.Duration{}, turns: map[string]int{}}
 	in.namespaces, in.inGroup, in.uptime = g.layers, true, func() time.Duration { return s.now - in.startedAt }
 	in.next, in.status.Health = checkIn{ID: in.name, Name: in.name}, healthTrying
 	g.instances = append(g.instances, in)
@@ -371,6 +373,9 @@ func (s *simulation) step(in *simInstance) {
 	default:
 		in.isInTurn = in.isInTurn || in.status.Health == healthOK
 		in.takeTurn()
+		if in.turns[fmt.Sprint(in.status.Running)]++; in.turns[fmt.Sprint(in.status.Running)] > 2*maxRetries+1 {
+			s.violatef("%s keeps restarting with %v", in.name, in.status.Running)
+		}
 		s.startApplication(in, "takes its turn")
 		s.checkBatch(in.group)
 	}
@@ -421,7 +426,7 @@ func (s *simulation) runApplication(in *simInstance) {
 	}
 
 	in.probes++
-	ok := !in.has(valueSick) && !(in.has(valueFlaky) && in.probes%3 != 0) && !in.isBroken && s.now >= s.outageEnd
+	ok := !in.has(valueSick) && !(in.has(valueFlaky) && in.probes%3 != 0) && !in.isBroken && s.now >= s.outageEnd && (in.appAt < 7*time.Second || age > in.group.startup)
 	verdict, changed := in.tally.add(ok, age < simHealthy)
 	if !ok && age >= simHealthy {
 		in.miss()
@@ -569,15 +574,18 @@ func (s *simulation) checkCalm(g *simGroup) {
 		switch isCurrent := maps.Equal(in.values, stored); {
 		case (!isCurrent || bad != "") && !r.state.needsAttention():
 			s.violatef("%s runs %q and the store has %q, but the rollout is %s", in.name, in.values, stored, r.state)
-		case !isCurrent && bad == "" && !in.isBroken && !isAwaitingReplacement && g.losses < 2 && !g.hasOnlyBroken() && len(g.live()) > 1:
+		case !isCurrent && bad == "" && !in.isBroken && !isAwaitingReplacement && g.losses < 2 && !g.hasOnlyBroken() && !s.mayWearOut(g) && len(g.live()) > 1:
 			s.violatef("%s is stuck: %s, %s", in.name, r.state, r.reason)
 		}
 	}
 	isStuck := r.state == rolloutPaused && slices.ContainsFunc(g.live(), func(in *simInstance) bool { return in.isBroken })
-	if bad != "" && !slices.Contains(g.isApp, false) && !isAwaitingReplacement && !isStuck {
+	if bad != "" && !slices.Contains(g.isApp, false) && !isAwaitingReplacement && !isStuck && !s.mayWearOut(g) {
 		s.violatef("%q stays stored, and the rollout to %s is %s: %s", bad, g.name, r.state, r.reason)
 	}
 }
+
+// mayWearOut reports whether an instance can fail with and without a change at every attempt.
+func (s *simulation) mayWearOut(g *simGroup) bool { return g.startup > 0 || s.outages > maxRetries }
 
 // hasOnlyBroken reports whether an instance broke during its turn, which pauses the rollout.
 func (g *simGroup) hasOnlyBroken() bool {
@@ -655,7 +663,7 @@ func (s *simulation) planSteadyChanges() {
 	}
 	s.after(2.5*writes, 2.5*writes, func() {
 		for _, in := range s.groups[0].live() {
-			if faults == 0 && in.status.Running[1] <= first {
+			if faults == 0 && s.groups[0].startup == 0 && in.status.Running[1] <= first {
 				s.violatef("%s has none of %d changes", in.name, writes)
 			}
 		}
@@ -753,6 +761,9 @@ func simulate(seed uint64) *simulation {
 
 	for range pickOne(s.rng, 0, 1, 1, 1, 2, 2, 3) {
 		s.planFault()
+	}
+	if s.rng.IntN(30) == 0 {
+		s.groups[0].startup = simHealthy + probeStreak*time.Second
 	}
 	s.planChanges()
 	s.settle()

@@ -187,7 +187,7 @@ func (g *rolloutGroup) outcome(layer int, revision, replacedIn uint64) changeOut
 	outcome := changePassed
 	for _, m := range g.members {
 		switch {
-		case m.Health == healthFailing && (includes(m.Running) || g.hasFailed(m)), !includes(m.Running) && g.hasRejected(m):
+		case m.Health == healthFailing && (includes(m.Running) || g.hasFailed(m)), !includes(m.Running) && (g.hasRejected(m) || g.isWornOut(m)):
 			outcome = changePartial
 		case !includes(m.Running):
 			return changePending

@@ -55,11 +55,11 @@ type instance struct {
 	uptime     func() time.Duration
 
 	passed    labelledLayers // the last good settings, if any
+	counted   revisions      // what status.Rejections and Recoveries count
 	unhealthy string         // why the application fails with the current settings, if it does
 
 	// These apply only in a group.
 	target     labelledLayers // the group's target, once it has been read
-	rejected   revisions      // what status.Rejections counts
 	isQueued   bool           // the latest settings wait for a turn
 	mayGuess   bool           // see guess
 	isGuessing bool
@@ -234,25 +234,26 @@ func (in *instance) miss() {
 	}
 }
 
-// pass records that the application works. It reports whether the application has recovered from
-// a failure that was not due to a change, which should then be tried again.
-func (in *instance) pass() (hasRecovered bool) {
+// pass records that the application works. It reports whether to try a change again, because the
+// application has recovered from a failure that may not have been due to it.
+func (in *instance) pass() (tryAgain bool) {
 	in.setHealth(healthOK, "")
 	in.status.Behind = in.status.Behind || in.isGuessing
 	in.mayGuess, in.isGuessing = false, false
 	if !in.status.OnTrial {
 		in.passed, in.fallbacks = labelledLayers{in.current, in.status.Running}, nil
 	}
+	if in.status.Tried != nil && !in.counted.is(in.status.Tried) {
+		in.counted, in.status.Rejections, in.status.Recoveries = in.status.Tried, 0, 0
+	}
 	switch in.status.Outcome {
 	case trialReturning:
-		if !in.rejected.is(in.status.Tried) {
-			in.rejected, in.status.Rejections = in.status.Tried, 0
-		}
 		in.status.Outcome = trialRejected
 		in.status.Rejections++
 	case trialUnclear:
 		in.status.Outcome = trialRecovered
-		return true
+		in.status.Recoveries++
+		return in.status.Recoveries <= maxRetries
 	}
 	return false
 }

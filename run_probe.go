@@ -209,7 +209,7 @@ func (s *supervisor) passProbation() {
 	if s.unhealthy != "" {
 		s.notices.add("-probe now passes")
 	}
-	hasRecovered := s.pass()
+	tryAgain := s.pass()
 	if !s.status.OnTrial {
 		s.cacheGoodSettings()
 	}
@@ -217,7 +217,7 @@ func (s *supervisor) passProbation() {
 		return
 	}
 	s.stopJudging()
-	if hasRecovered {
+	if tryAgain {
 		s.attempted = s.current
 		s.scheduleUpdate()
 	}
