@@ -272,7 +272,7 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 }
 
 // TestAccessModel checks what share, secrets and unshare report against what the private keys can
-// really decrypt, after random operations by three principals.
+// really decrypt. Each round performs every operation, in random order and with random arguments.
 func TestAccessModel(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
@@ -281,13 +281,13 @@ func TestAccessModel(t *testing.T) {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			m := newAccessModel(t, rng)
-			for range 24 {
-				m.step()
+			for _, op := range rng.Perm(accessOps) {
+				m.step(op)
 			}
 			for _, person := range accessPeople {
 				m.offboard("owner", person)
 			}
-			m.check()
+			m.check(accessNamespaces...)
 		})
 	}
 }
@@ -394,8 +394,11 @@ func (m *accessModel) fail(format string, args ...any) {
 	m.Fatalf("%s, with the keys %s, after:\n%s", fmt.Sprintf(format, args...), owners, strings.Join(m.log, ""))
 }
 
-// step performs one random operation, and checks the result.
-func (m *accessModel) step() {
+// accessOps is the number of operations that step knows.
+const accessOps = 22
+
+// step performs an operation with random arguments, and checks the result.
+func (m *accessModel) step(op int) {
 	who, ns := m.pick("owner", "owner", "admin", "carl"), m.pick(accessNamespaces...)
 	if who == "carl" {
 		ns = m.pick(accessNamespaces[:2]...)
@@ -414,7 +417,7 @@ func (m *accessModel) step() {
 	}
 
 	isGrant, isRestore := false, false
-	switch m.r.IntN(20) {
+	switch op {
 	case 0:
 		m.cli(admin, "share", "-always", "-y", pattern, person, key)
 		isGrant = true
@@ -428,7 +431,9 @@ func (m *accessModel) step() {
 	case 4:
 		write(who, "set", ns, recipientsKey+"="+spare+" "+key)
 		isGrant = true
-	case 5: // see what unshare does when its own list is no change
+	case 5: // a leaver with a rule sets the list that unshare would, but temporarily
+		m.cli("owner", "share", "-always", "-y", ns, person, key)
+		delete(m.gone, person)
 		m.api(who, "PUT", ns+"/"+recipientsKey+"?raw&revert=2s", spare)
 		m.offboard("owner", person)
 	case 6:
@@ -437,14 +442,14 @@ func (m *accessModel) step() {
 	case 7:
 		m.cli(who, "unshare", "-y", ns, person)
 	case 8: // a new key, and perhaps another name for the old one
-		write("namer", "set", namesNamespace, person+"="+m.newKey(person), "other="+m.pick(key, key, spare))
-		if m.r.IntN(2) == 0 {
-			m.offboard("owner", person)
-		}
+		write("namer", "set", namesNamespace, person+"="+m.newKey(person), "other="+m.pick(key, key, key, spare))
+		m.offboard("owner", person)
 	case 9: // a rollover
 		next := m.newKey(person)
 		m.api("namer", "PUT", namesNamespace+"/"+person+"?raw", key+" "+next)
-		m.cli(admin, "share", "-always", "-y", pattern, person, next)
+		m.cli("owner", "share", "-always", "-y", pattern, person, key, next)
+		delete(m.gone, person)
+		m.check(accessNamespaces...)
 		m.cli(admin, "unshare", "-always", "-y", pattern, key)
 		isGrant = true
 	case 10:
@@ -478,6 +483,16 @@ func (m *accessModel) step() {
 		isRestore = true
 	case 17:
 		m.cli(who, "reseal", "-y", m.pick(ns, "*"))
+	case 18: // a leaver is on lists that apply only once the rules are deleted
+		for _, ns := range accessNamespaces {
+			m.api("admin", "PUT", ns+"/"+recipientsKey+"?raw", spare+" "+key)
+		}
+		delete(m.gone, person)
+		m.offboard("owner", person)
+	case 19: // a leaver whose secrets cannot be re-encrypted
+		m.cli("owner", "share", "-always", "-y", ns, person, key)
+		delete(m.gone, person)
+		m.offboard("admin", person)
 	default:
 		m.offboard(admin, person)
 	}
@@ -488,7 +503,7 @@ func (m *accessModel) step() {
 	if isRestore {
 		maps.DeleteFunc(m.gone, func(person string, _ bool) bool { return m.exposure(person) != "" })
 	}
-	m.check()
+	m.check(ns)
 }
 
 // offboard runs unshare '*', and if that succeeds, waits for the pending reverts.
@@ -559,9 +574,10 @@ func (m *accessModel) exposure(person string) string {
 	return ""
 }
 
-// check compares the answers of share and secrets with the truth.
-func (m *accessModel) check() {
-	var ns, rows, warnings, report string
+// check compares the output of secrets, and of share for some namespaces, with the truth.
+func (m *accessModel) check(namespaces ...string) {
+	rows, warnings := map[string]string{}, map[string]string{}
+	var report string
 	var code int
 	for isStable := false; !isStable; isStable = maps.Equal(m.state, m.read()) { // a revert may fire meanwhile
 		m.state = m.read()
@@ -573,8 +589,9 @@ func (m *accessModel) check() {
 		if maps.Equal(m.state, m.checked) {
 			return
 		}
-		ns = m.pick(accessNamespaces...)
-		_, rows, warnings = m.shells["admin"].run("", "share", ns)
+		for _, ns := range namespaces {
+			_, rows[ns], warnings[ns] = m.shells["admin"].run("", "share", ns)
+		}
 		code, report, _ = m.shells["admin"].run("", "secrets", "-json")
 	}
 	m.checked = m.state
@@ -609,10 +626,15 @@ func (m *accessModel) check() {
 		if findings[at] == 0 && !slices.Equal(actual, intended) {
 			m.fail("secrets has no finding for %s, which %s can decrypt instead of %s", at, actual, intended)
 		}
+		row, isChecked := rows[at[0]]
+		output, names := row+warnings[at[0]], strings.Count(row, ",")+1
 		for _, key := range actual {
-			isInRow := slices.Contains(intended, key) && m.isNamedIn(rows, key)
-			if at[0] == ns && !isInRow && !strings.Contains(rows+warnings, key[len(key)-8:]) {
-				m.fail("share %s omits %s, which can decrypt %s:\n%s%s", ns, key, at[1], rows, warnings)
+			if !isChecked || strings.Contains(output, key[len(key)-8:]) {
+				continue
+			}
+			// A name in the row accounts for only one public key.
+			if names--; names < 0 || !slices.Contains(intended, key) || !m.isNamedIn(row, key) {
+				m.fail("share %s omits %s, which can decrypt %s:\n%s", at[0], key, at[1], output)
 			}
 		}
 	}
