@@ -567,4 +567,9 @@ func TestSharingNotes(t *testing.T) {
 	wantNotes("PATCH", names+"?dry-run", `{"`+rule+`":null}`, "last-rule-removed["+rule+"]", "confman unshare prod NAME")
 	wantNotes("DELETE", names+"/"+rule+"?dry-run", "", "last-rule-removed["+rule+"]")
 	mustContain(t, s.n.request(t, "DELETE", "/api/v1/"+names+"/"+rule, "").header.Get("Confman-Note"), "no sharing rule is left for prod")
+	for _, path := range []string{rule, "...rule?recurse"} {
+		s.n.patch(t, namesNamespace, fmt.Sprintf(`{%q:%q}`, rule, s.host))
+		response := s.n.request(t, "DELETE", "/v1/kv/"+namesNamespace+"/"+path, "")
+		mustContain(t, response.header.Get("Confman-Note"), "no sharing rule is left for prod")
+	}
 }

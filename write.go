@@ -161,6 +161,11 @@ func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error
 	}
 	if err == nil && res.changed > 0 {
 		res.notes, res.clashes = append(notes, s.ruleNotes(cmd.NS)...), clashes
+		for _, note := range sharingNotes.Coded {
+			if note.Code == codeLastRuleRemoved && c.r.Method == http.MethodDelete { // its body, if any, has no notes
+				c.w.Header().Set("Confman-Note", note.Text)
+			}
+		}
 	}
 	return res, err
 }
@@ -455,11 +460,6 @@ func (c *request) sendWriteResult(op opName, res *result, extras responseExtras)
 		}
 		return c.sendJSON(res.putStatus(), body)
 	case opDelete:
-		for _, note := range extras.Coded {
-			if note.Code == codeLastRuleRemoved { // this response has no body
-				c.w.Header().Set("Confman-Note", note.Text)
-			}
-		}
 		return c.sendNoContent(http.StatusNoContent)
 	}
 	return c.sendJSON(http.StatusOK, struct {
