@@ -170,7 +170,7 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 		}
 		if isDisplaced {
 			return fmt.Errorf(`%s has a value above or below the secret %s; write %s there, or run "confman rm %s %s"`,
-				f.name, key, redactedValue, f.ns, shellQuote(key))
+				f.name, key, redactedValue, f.ns, shellArgs(key))
 		}
 	}
 	return nil
@@ -199,7 +199,7 @@ func (p *plan) resolveSecrets() error {
 	}
 	if overwritten != nil {
 		return fmt.Errorf(`%s: a file cannot set secrets: %s; write %s for %s and run "confman set %s -secret %s"`,
-			p.name, strings.Join(overwritten, ", "), redactedValue, overwritten[0], p.ns, shellQuote(overwritten[0]))
+			p.name, strings.Join(overwritten, ", "), redactedValue, overwritten[0], p.ns, shellArgs(overwritten[0]))
 	}
 	return nil
 }
@@ -238,14 +238,14 @@ func (p *plan) resolveOmitted(keys keySet) {
 			rules = append(rules, key)
 		case p.format == formatEnv && visible != key && (isVisibleListed || isEncrypted(p.existing[visible].Value)):
 			shadowed = append(shadowed, key)
-			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %s"`, key, visible, p.ns, shellQuote(key))
+			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %s"`, key, visible, p.ns, shellArgs(key))
 		default:
 			p.deleted = append(p.deleted, key)
 		}
 	}
 	if secrets != nil {
 		p.notef(`secrets that are not listed are kept: %s; list each as %s, or run "confman rm %s %s"`,
-			strings.Join(secrets, ", "), redactedValue, p.ns, shellQuote(secrets[0]))
+			strings.Join(secrets, ", "), redactedValue, p.ns, shellArgs(secrets[0]))
 	}
 	if rules != nil {
 		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
@@ -280,7 +280,7 @@ func (p plan) warnPlaintextPasswords() {
 	}
 	if names != nil {
 		warnf(`%s seems to contain passwords: %s; run "confman set %s -secret %s" and write %s in its place`,
-			p.name, strings.Join(names, ", "), p.ns, shellQuote(names[0]), redactedValue)
+			p.name, strings.Join(names, ", "), p.ns, shellArgs(names[0]), redactedValue)
 	}
 }
 
@@ -290,7 +290,7 @@ func (p plan) checkSecrets() error {
 		return nil
 	}
 	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s"`,
-		p.ns, strings.Join(p.missingSecrets, ", "), shellQuote(p.missingSecrets[0]))
+		p.ns, strings.Join(p.missingSecrets, ", "), shellArgs(p.missingSecrets[0]))
 }
 
 // checkTruncation returns an error if the file looks truncated, in which case the keys that it

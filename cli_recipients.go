@@ -390,7 +390,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 // foreignSecretNote explains that a secret is in a namespace other than the one in its label.
 func foreignSecretNote(ns, key string, l label) string {
 	return fmt.Sprintf(`%s in %s is labelled for %s; if it belongs here, have a recipient run "confman copy %[3]s %[2]s %[4]s"`,
-		key, ns, l.ns, shellQuote(key))
+		key, ns, l.ns, shellArgs(key))
 }
 
 // foreignSecretNotes returns a note for each secret among values that belongs to another namespace.
@@ -752,7 +752,9 @@ func (c *cli) checkFinished(ctx context.Context, pattern string, plans []reencry
 func (c *cli) confirmReencryptions(ctx context.Context, plans []reencryption, question string) error {
 	var lost []string
 	for _, p := range plans {
-		if keys := p.secretKeys(); len(keys) > 0 || len(p.secrets) == 0 {
+		// p.secrets omits those that need no change.
+		hasSecrets := slices.ContainsFunc(slices.Collect(maps.Values(p.data.entries)), func(e entry) bool { return isEncrypted(e.Value) })
+		if keys := p.secretKeys(); len(keys) > 0 || !hasSecrets {
 			fmt.Fprintf(safeStdout, "%s: %s\n", p.name, cmp.Or(strings.Join(keys, ", "), "no secrets yet"))
 		}
 		printNotes(p.notes)

@@ -464,7 +464,7 @@ func saveConflictingEdit(ns, name string, old map[string]string, after []byte) e
 		if value, ok := edited[name]; ok {
 			changed[name] = value
 		} else {
-			deleted = append(deleted, shellQuote(name))
+			deleted = append(deleted, name)
 		}
 	}
 	text, err := formatEnvFile(changed, false)
@@ -480,7 +480,7 @@ func saveConflictingEdit(ns, name string, old map[string]string, after []byte) e
 		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, ns, shellQuote(name)))
 	}
 	if deleted != nil {
-		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, strings.Join(deleted, " ")))
+		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, shellArgs(deleted...)))
 	}
 	err = fmt.Errorf("%s was modified concurrently, so nothing was saved", ns)
 	if next == nil {

@@ -153,14 +153,14 @@ func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name st
 			return "", err
 		}
 		return "", fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %s age1..."`,
-			name, target, shellQuote(name))
+			name, target, shellArgs(name))
 	}
 	var described []string
 	for _, key := range keys {
 		o := r.originIn(name, key)
 		if c.yes && !c.isTrusted(ctx, r, o.addition.Actor) {
 			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %s age1..."`,
-				abbreviateKey(key), o, name, target, shellQuote(name))
+				abbreviateKey(key), o, name, target, shellArgs(name))
 		}
 		described = append(described, fmt.Sprintf("%s, %s", abbreviateKey(key), o))
 	}
@@ -933,6 +933,6 @@ func (c *cli) warnStillRecipient(ctx context.Context, name string) {
 		remaining = append(remaining, "still has sharing rules for "+joinKeys(uniqueStrings(patterns)))
 	}
 	if remaining != nil {
-		warnf(`%s %s; run "confman unshare '*' %s"`, name, strings.Join(remaining, ", and "), shellQuote(name))
+		warnf(`%s %s; run "confman unshare '*' %s"`, name, strings.Join(remaining, ", and "), shellArgs(name))
 	}
 }

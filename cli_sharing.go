@@ -113,7 +113,7 @@ func (c *cli) checkRuleRemoval(ctx context.Context, ns string, changes []change)
 		if i >= 0 && n.sharing.Managed && !after.isManaged(n.name) {
 			return fmt.Errorf(`%s would lose its last sharing rule, and any writer may have edited its %s; `+
 				`run "confman unshare -always %s %s", which resets that`,
-				n.name, recipientsKey, shellQuote(removed[i].pattern), shellQuote(removed[i].name))
+				n.name, recipientsKey, shellQuote(removed[i].pattern), shellArgs(removed[i].name))
 		}
 	}
 	return err
@@ -132,7 +132,7 @@ func (n secretNamespace) errManaged(command, name string, keys []string) error {
 		listing = withoutStrings(all, []string{"*"})
 	}
 	return fmt.Errorf(`sharing rules decide the recipients of %s; an unrestricted admin can run "confman %s -always %s %s"`,
-		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellQuote(name))
+		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellArgs(name))
 }
 
 var errRulesNeedAdmin = errors.New("only an admin of all namespaces may change sharing rules")
@@ -304,10 +304,14 @@ func (c *unshareCmd) removeRules(ctx context.Context, pattern, name string) erro
 		overlaps := func(p string) bool { return patternsOverlap(p, rule.pattern) }
 		if containsAny(rule.keys, lost) && slices.ContainsFunc(splitPatterns(pattern), overlaps) {
 			warnf(`%s can still decrypt through the rule for %s in %s; "confman unshare '*' %s" removes every rule`,
-				name, rule.name, rule.pattern, shellQuote(name))
+				name, rule.name, rule.pattern, shellArgs(name))
 		}
 	}
-	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, name)
+	holder := name
+	if isKeyArgument(name) {
+		holder = "anyone with the private key of " + abbreviateKey(name)
+	}
+	warnf(`%s may have kept the secrets; "confman secrets" lists those to rotate`, holder)
 	return c.applyRuleChange(ctx, r, rc, namespaces, fmt.Sprintf("remove the sharing rule for %s in %s?", name, pattern))
 }
 

@@ -196,7 +196,7 @@ func (c *cli) checkSkipped(ctx context.Context, w writeRequest, keys []string) e
 		isRestored := e.Value == old.Value && e.Type == old.Type || isSameSecret(e.Value, old.Value)
 		if !isRestored || errors.Is(err, errGone) {
 			return fmt.Errorf(`nothing was rolled back; run "confman undo %s %s" to roll back the later changes too`,
-				before, shellJoin(keys))
+				before, truncate(shellArgs(keys...), 200))
 		}
 	}
 	return nil
@@ -270,7 +270,7 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 		result, err := c.submit(ctx, w)
 		if err != nil {
 			const format = "batch %d of %d failed: %w; run \"confman undo %s\" to restore the rest"
-			what := strings.TrimSpace(w.from.String() + " " + shellJoin(w.keys))
+			what := strings.TrimSpace(w.from.String() + " " + truncate(shellArgs(w.keys...), 200))
 			return fmt.Errorf(format, i+1, len(starts), err, what)
 		}
 		c.printResult(writeResult{Revision: result.Revision, Changed: result.Changed})
@@ -536,7 +536,7 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 		}
 		if isEncrypted(old.Value) && targetKey != old.Key && targetKey != envName(old.Key) {
 			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[4]s"`,
-				d.Key, old.Key, w.ns, shellQuote(old.Key))
+				d.Key, old.Key, w.ns, shellArgs(old.Key))
 		} else if isEncrypted(old.Value) && old.Value != value {
 			replaced = append(replaced, old.Key)
 		}

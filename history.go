@@ -579,7 +579,7 @@ func (v *view) skipRecipients(ns, source string, changes []change, advice string
 		return changes, nil
 	}
 	rest = slices.DeleteFunc(changes, func(ch change) bool { return ch.Key == recipientsKey })
-	if len(rest) < len(changes) {
+	if len(rest) < len(changes) && !v.sharingRules().index().isManaged(ns) { // under rules it is only a copy
 		notes = []string{recipientsKey + " was skipped because it controls who can decrypt secrets; " + advice}
 	}
 	return rest, notes
@@ -605,5 +605,5 @@ func (v *view) skipDeclassified(past reference, changes []change, extras *respon
 
 // restoreAsSecretAdvice explains how to give a secret the plaintext value that it had in the past.
 func restoreAsSecretAdvice(past reference, key string) string {
-	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %[2]s"`, past, shellQuote(key), past.ns)
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %[2]s"`, past, shellArgs(key), past.ns)
 }

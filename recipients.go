@@ -276,7 +276,7 @@ func (a access) String() string {
 	if a.Name != "" {
 		return fmt.Sprintf("%s (%s)", a.Name, a.Abbreviation)
 	}
-	return cmp.Or(a.Abbreviation, "an unknown public key")
+	return a.Abbreviation
 }
 
 // A finding is something to know about a secret. All but codeUnchecked need attention.

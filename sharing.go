@@ -455,15 +455,23 @@ func (c *request) restoredSecretNotes(v *view, source reference, changes []chang
 	return notes
 }
 
-// describeAccess lists the public keys that satisfy a condition.
+// describeAccess lists the public keys that satisfy a condition, and counts the unknown ones.
 func describeAccess(all []access, selected func(access) bool) string {
 	var names []string
+	unknown := 0
 	for _, a := range all {
-		if selected(a) {
+		if selected(a) && a.Abbreviation == "" {
+			unknown++
+		} else if selected(a) {
 			names = append(names, a.String())
 		}
 	}
-	return joinKeys(uniqueStrings(names))
+	if unknown == 1 {
+		names = append(names, "an unknown public key")
+	} else if unknown > 1 {
+		names = append(names, fmt.Sprintf("a group of %d unknown public keys", unknown))
+	}
+	return joinKeys(names)
 }
 
 // getRecipients responds with the recipients of a namespace, which need not exist.
