@@ -441,19 +441,7 @@ func TestBarrierAfterUnknownRuleWrite(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	n := s.node
-	startInmemRaft(t, n, &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}, "b")
-	r := n.raft.Load()
-	eventually(t, waitTimeout, func() error {
-		if r.State() != raft.Leader {
-			return errors.New("no leader yet")
-		}
-		return nil
-	})
-	begin, _ := encodeCommands([]*command{{Op: opBegin, Deadline: time.Now().Add(waitTimeout).UnixNano()}})
-	if err := r.Apply(begin, 0).Error(); err != nil {
-		t.Fatal(err)
-	}
-	n.leaderTerm.Store(r.CurrentTerm())
+	startInmemLeader(t, n)
 
 	// Nothing serves proposals here, so a write that needs a barrier stops at proposing it.
 	needsBarrier := func(cmd *command, outcome error) bool {
@@ -572,4 +560,22 @@ func TestSharingNotes(t *testing.T) {
 		response := s.n.request(t, "DELETE", "/v1/kv/"+namesNamespace+"/"+path, "")
 		mustContain(t, response.header.Get("Confman-Note"), "no sharing rule is left for prod")
 	}
+}
+
+// startInmemLeader makes an in-process node the leader. Nothing serves its proposals.
+func startInmemLeader(t *testing.T, n *raftNode) {
+	t.Helper()
+	startInmemRaft(t, n, &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}, "b")
+	r := n.raft.Load()
+	eventually(t, waitTimeout, func() error {
+		if r.State() != raft.Leader {
+			return errors.New("no leader yet")
+		}
+		return nil
+	})
+	begin, _ := encodeCommands([]*command{{Op: opBegin, Deadline: time.Now().Add(waitTimeout).UnixNano()}})
+	if err := r.Apply(begin, 0).Error(); err != nil {
+		t.Fatal(err)
+	}
+	n.leaderTerm.Store(r.CurrentTerm())
 }

@@ -320,8 +320,9 @@ func (s *server) updateKeys(c *request, plan func(*view) ([]change, responseExtr
 // has not changed since, so no concurrent write is lost, and a copy of another namespace is a
 // consistent snapshot.
 //
-// Other writes to the namespace wait from before the plan until it is applied, so that no command is
-// replicated only to be rejected. A dry run makes them wait only if one has spoiled its first attempt.
+// The first plan takes no lock, because it can be slow and may refuse the request. Other writes to
+// the namespace then wait until the command is applied, and if one got in first, plan runs again.
+// So no command is replicated only to be rejected. A dry run takes the lock only for a second plan.
 func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error)) (*result, error) {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -331,37 +332,39 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
-	attempt := func() (res *result, retry bool, err error) {
-		cmd := &command{Op: opPatch, NS: c.ns}
-		err = c.view(func(v *view) (err error) {
-			cmd.If, err = v.pinNamespace(c.ns, cond)
-			if err != nil {
-				return err
-			}
-			cmd.Changes, err = plan(v)
-			return err
-		})
-		if err != nil {
-			return nil, false, err
+	var cmd *command
+	prepare := func(v *view) (err error) {
+		if cmd != nil && cmd.If.check(v.currentNamespace(v.namespace(c.ns))) == nil {
+			return nil // still valid
 		}
-		res, err = s.proposeLocked(c, cmd)
-		return res, errors.Is(err, errPrecondition), err
+		cmd = &command{Op: opPatch, NS: c.ns}
+		if cmd.If, err = v.pinNamespace(c.ns, cond); err == nil {
+			cmd.Changes, err = plan(v)
+		}
+		return err
 	}
 
 	s.redacting.RLock() // before the namespace, as in redactKey
 	defer s.redacting.RUnlock()
+	if err := c.view(prepare); err != nil {
+		return nil, err
+	}
 	if c.opts.dryRun {
-		if res, retry, err := attempt(); !retry {
+		if res, err := s.proposeLocked(c, cmd); !errors.Is(err, errPrecondition) {
 			return res, err
 		}
+		cmd = nil
 	}
 	unlock, err := s.node.namespaces.lock(c.ns, exclusiveLock, c.deadline())
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	for { // a write that has timed out holds no lock, and may still be applied
-		if res, retry, err := attempt(); !retry {
+	for ; ; cmd = nil { // a write that has timed out holds no lock, and may still be applied
+		if err := c.view(prepare); err != nil {
+			return nil, err
+		}
+		if res, err := s.proposeLocked(c, cmd); !errors.Is(err, errPrecondition) {
 			return res, err
 		}
 	}

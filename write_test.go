@@ -64,6 +64,29 @@ func TestImportDuringWrites(t *testing.T) {
 	}
 }
 
+// TestRefusedPlanTakesNoLock checks that other writes do not wait for a plan that refuses its request,
+// however long that takes.
+func TestRefusedPlanTakesNoLock(t *testing.T) {
+	t.Parallel()
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	n := s.node
+	startInmemLeader(t, n)
+	c := &request{s: s, ns: "app", r: httptest.NewRequestWithContext(t.Context(), "PATCH", "/", nil), start: time.Now()}
+	s.cfg.Cluster.RequestTimeout = 60_000
+	_, err := s.readModifyWrite(c, func(*view) ([]change, error) {
+		unlock, err := n.namespaces.lock("app", sharedLock, time.Now())
+		if err != nil {
+			t.Error("the namespace is locked during the first plan")
+			return nil, err
+		}
+		unlock()
+		return nil, errWriteTooLarge
+	})
+	if !errors.Is(err, errWriteTooLarge) {
+		t.Errorf("got %v, want the error of the plan", err)
+	}
+}
+
 // countInRaftLog returns how often text appears in the log entries of a stopped node.
 func (n *node) countInRaftLog(t *testing.T, text string) (count int) {
 	t.Helper()
