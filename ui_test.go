@@ -966,6 +966,12 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.visit("#/-/access")
 	p.waitText("may have been used more recently on " + down.id)
 	p.waitText("Read access to all namespaces unknown", "tbody")
+
+	// A node that is removed takes its record with it.
+	n.request(t, "DELETE", "/api/v1/cluster/nodes/"+down.id+"?force", "")
+	p.visit("#/")
+	p.visit("#/-/access")
+	p.waitText("Read access to all namespaces not since", "tbody")
 }
 
 // exportJSON returns a namespace as JSON, with its secrets decrypted and without whitespace.
