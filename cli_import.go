@@ -269,7 +269,7 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	printNotes(m.notes)
+	printNotes(slices.Concat(m.notes, m.unreadKeyNotes(c.outFile)))
 
 	err = writeOutput(c.outFile, func(out *os.File) error {
 		if c.format == formatEnv {

@@ -88,20 +88,23 @@ func newEncryptedFile(current namespaceData, values, types, keys map[string]stri
 // key, a secret with the same variable name, also in .NET's spelling. Both probably hold the same
 // credential, so the new one must be encrypted too. The entry is zero if there is none.
 func predecessors(current namespaceData) func(key string) entry {
-	secrets, byDotnetID := map[string]entry{}, map[string]entry{} // the first by variable name
+	byVariable, byDotnetID := map[string]entry{}, map[string][]entry{}
 	for _, key := range slices.Sorted(maps.Keys(current.entries)) {
 		e := current.entries[key]
 		if !isEncrypted(e.Value) {
 			continue
 		}
-		if byDotnetID[dotnetID(key)] = e; secrets[envName(key)].Key != envName(key) {
-			secrets[envName(key)] = e
+		if byVariable[envName(key)].Key != envName(key) {
+			byVariable[envName(key)] = e
 		}
+		byDotnetID[dotnetID(key)] = append(byDotnetID[dotnetID(key)], e)
 	}
 	return func(key string) entry {
-		e := cmp.Or(current.entries[key], secrets[envName(key)])
-		if e.Key == "" && hasDotnetLevels(key) {
-			return byDotnetID[dotnetID(key)]
+		e := cmp.Or(current.entries[key], byVariable[envName(key)])
+		for _, secret := range byDotnetID[dotnetID(key)] {
+			if e.Key == "" && isDotnetTwin(key, secret.Key) {
+				return secret
+			}
 		}
 		return e
 	}

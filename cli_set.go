@@ -136,10 +136,14 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	}
 	names := slices.AppendSeq(slices.Collect(maps.Keys(f.values())), maps.Keys(f.object))
 	for _, name := range names {
+		if hasDotnetLevels(name) { // the secret that it names can have many variable names
+			names = nil
+			break
+		}
 		names = slices.AppendSeq(names, keyAncestors(name)) // see deleteEmptyParents
-	}
-	if slices.ContainsFunc(names, hasDotnetLevels) { // the secret that it names can have many variable names
-		names = nil
+		if twin := dotnetKey(name); twin != name {          // see predecessors
+			names = append(names, twin)
+		}
 	}
 	return c.writeFile(ctx, ns, names, func(current namespaceData) (encryptedFile, error) {
 		file, err := c.encryptFlatFile(ctx, f, current, c.toEncrypt, false)

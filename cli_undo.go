@@ -439,13 +439,16 @@ func targetSpellings(keys []string, preview []difference, target namespaceData) 
 		return nil, describeProblem(err)
 	}
 	secrets, err := secretSpellings(namespaceData{entries: untouched}.typedValues(), added)
+	if err != nil {
+		return nil, describeProblem(err)
+	}
 	maps.Copy(spellings, secrets)
 	for _, same := range groupKeys(spellings, func(key string) string { return spellings[key] }) {
 		if len(same) > 1 {
 			return nil, fmt.Errorf("%s and %s both refer to the key %s; copy only one", same[0], same[1], spellings[same[0]])
 		}
 	}
-	return spellings, describeProblem(err)
+	return spellings, nil
 }
 
 // asBatch returns one write that makes the changes of a copy, including those in own, which the server

@@ -15,10 +15,18 @@ import (
 // nestedKey returns the key that .NET reads a variable's name as.
 func nestedKey(key string) string { return strings.ReplaceAll(key, "__", "/") }
 
+// dotnetKey is the reverse of nestedKey: the variable that -env dotnet produces for a key.
+var dotnetKey = strings.NewReplacer("/", "__", ":", "__").Replace
+
 func hasDotnetLevels(key string) bool { return strings.Contains(key, "__") }
 
 // dotnetID is settingID for a key that may be spelled like a variable of .NET, in any letter case.
 func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
+
+// isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
+func isDotnetTwin(a, b string) bool {
+	return (hasDotnetLevels(a) || hasDotnetLevels(b)) && dotnetID(a) == dotnetID(b)
+}
 
 // secretSpellings returns, for each new key with __ that names a stored secret, the key of that
 // secret. A second key would hold the same credential, probably in plaintext.
@@ -105,6 +113,27 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 		}
 	}
 	return nil
+}
+
+// unreadKeyNotes warns about the merged keys with __ that seem meant for a section or an array, but
+// have overridden nothing. .NET takes __ for a separator in variables, and not in the file at path.
+func (m *merger) unreadKeyNotes(path string) []string {
+	if !isDotnetFile(path) {
+		return nil
+	}
+	parents, byID := m.parentIDs(m.values), groupKeys(m.values, m.id)
+	var keys []string
+	for _, key := range slices.Sorted(maps.Keys(m.values)) {
+		outer, _, hasLevels := strings.Cut(key, "__")
+		if id := m.id(outer); hasLevels && (parents[id] || byID[id] != nil && m.values[byID[id][0]].Type == "json") {
+			keys = append(keys, m.values[key].key)
+		}
+	}
+	if keys == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf(".NET does not read __ as a separator in a file, so it ignores %s; "+
+		"put an override in a later layer than its setting, and spell a new setting with colons", joinKeys(keys))}
 }
 
 // splitLevels yields what comes before and after each separator of a path, from left to right.
@@ -210,7 +239,7 @@ func (m *merger) warnDroppedFields(key string, old layerValue, before, after doc
 		return
 	}
 	names := truncate(joinFirst(dropped, 10), 1000)
-	example := strings.ReplaceAll(truncate(dropped[0], 200), ":", "__")
+	example := dotnetKey(truncate(dropped[0], 200))
 	if old.isSecret { // the name of a field may be part of the secret
 		names, example = "some fields", "NAME__0__FIELD"
 	}

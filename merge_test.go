@@ -78,7 +78,7 @@ func TestMergeLayers(t *testing.T) {
 		// Items of an array.
 		{layers: sinks + " | L:S:0:Path = p | l__s__1__n = 3", want: `L/S json [{"Name":"f","Path":"p"},{"N":3}]`, file: "appsettings.json"},
 		{layers: sinks + " | L/S/1/Args/a.b = p; L__S__1__Args__c = q", want: `L/S json [{"Name":"f","Path":"d"},{"N":1,"Args":{"a.b":"p","c":"q"}}]`, file: "appsettings.json"},
-		{layers: sinks + " | L__S__2__N = 3; L__S__01__N = 4", want: sinks + "; L__S__2__N = 3; L__S__01__N = 4", file: "appsettings.json"},
+		{layers: sinks + " | L__S__2__N = 3; L__S__01__N = 4", want: sinks + "; L__S__2__N = 3; L__S__01__N = 4", phrase: "ignores L__S__01__N, L__S__2__N;", file: "appsettings.json"},
 		{layers: sinks + " | L__S__0__Path = p; L:S:1:N = 2", want: sinks + "; L__S__0__Path = p; L:S:1:N = 2"},
 		{layers: "H json [1,2] | H:0 = x", want: `H json ["x",2]`, phrase: "H:0 stays a string", file: "appsettings.json"},
 		{layers: "H json [1] | H json [2]; H:0 = 3", phrase: ".NET rejects", file: "appsettings.json"},

@@ -115,17 +115,17 @@ func (ls layers) output() output {
 			"and -env need; start once while the server is reachable")
 		return o
 	}
-	merge := func(isDotnet bool, includes func(key string) bool) (values map[string]typedValue) {
-		m, err := ls.merge(isDotnet, includes)
+	merge := func(path string, includes func(key string) bool) (values map[string]typedValue) { // "" is -env dotnet
+		m, err := ls.merge(path == "" || isDotnetFile(path), includes)
 		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil {
 			values, o.err = m.typedValues()
 		}
-		o.notes = append(o.notes, m.notes...)
+		o.notes = slices.Concat(o.notes, m.notes, m.unreadKeyNotes(path))
 		return values
 	}
 	for i, f := range d.files {
 		if f.isDocument() {
-			o.files[i] = merge(isDotnetFile(f.path), everyKey)
+			o.files[i] = merge(f.path, everyKey)
 			continue
 		}
 		for j, l := range slices.Backward(ls) { // for KEY=PATH, the last value wins as it is
@@ -137,7 +137,7 @@ func (ls layers) output() output {
 		}
 	}
 	if d.dotnet {
-		if values := merge(true, func(key string) bool { return !d.hasOwnFile(key) }); o.err == nil {
+		if values := merge("", func(key string) bool { return !d.hasOwnFile(key) }); o.err == nil {
 			o.env, o.err = dotnetEnv(values)
 		}
 	}
@@ -245,7 +245,7 @@ func walkDotnet(values map[string]typedValue, visit func(key, name, text string)
 func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 	env, keyByName, size := map[string]string{}, map[string]string{}, 0
 	return env, walkDotnet(values, func(key, name, text string) error {
-		name = strings.ReplaceAll(name, ":", "__")
+		name = dotnetKey(name)
 		size += len(name) // each item repeats the names above it
 		switch other, taken := keyByName[name]; {
 		case size > maxEnvSize:

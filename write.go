@@ -185,8 +185,10 @@ func (s *server) clashNotes(cmd *command) (notes responseExtras, err error) {
 				if names = append(names, envName(ch.Key)); !exists {
 					added = append(added, ch.Key)
 				}
-				if hasDotnetLevels(ch.Key) { // see plaintextSpellings
-					names = append(names, envName(nestedKey(ch.Key)))
+				for _, twin := range []string{nestedKey(ch.Key), dotnetKey(ch.Key)} { // see plaintextSpellings
+					if twin != ch.Key {
+						names = append(names, envName(twin))
+					}
 				}
 			}
 		}
@@ -238,8 +240,10 @@ func (v *view) plaintextSpellings(cmd *command, existing map[string]bool) (keys,
 	for _, ch := range cmd.Changes {
 		isPlaintext := ch.Value != nil && *ch.Value != "" && !ch.isSecret()
 		secret := secrets[envName(ch.Key)]
-		if nested := secrets[envName(nestedKey(ch.Key))]; secret == "" && dotnetID(nested) == dotnetID(ch.Key) {
-			secret = nested
+		for _, twin := range []string{nestedKey(ch.Key), dotnetKey(ch.Key)} {
+			if other := secrets[envName(twin)]; secret == "" && isDotnetTwin(ch.Key, other) {
+				secret = other
+			}
 		}
 		if secret != "" && isPlaintext && !existing[ch.Key] {
 			keys, pairs = append(keys, ch.Key, secret), append(pairs, fmt.Sprintf("%s (the secret %s)", ch.Key, secret))
