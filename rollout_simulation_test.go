@@ -97,7 +97,8 @@ type simInstance struct {
 	next        checkIn
 	checkInAt   time.Duration
 	cutOffUntil time.Duration
-	isBroken    bool // its probe fails for a reason of its own
+	isBroken    bool        // its probe fails for a reason of its own
+	failsIf     func() bool // if set, its probe also fails whenever this is true
 
 	values      map[string]string        // what the application runs
 	firstRan    map[string]time.Duration // by value
@@ -262,7 +263,7 @@ func (g *simGroup) live() []*simInstance {
 }
 
 // join starts an instance, as supervisor.joinGroup does. cache may hold its host's last good settings.
-func (s *simulation) join(g *simGroup, cache layers) {
+func (s *simulation) join(g *simGroup, cache layers) *simInstance {
 	in := &simInstance{group: g, name: fmt.Sprint(g.name, len(g.instances)), startedAt: s.now, cache: cache, firstRan: map[string]time.Duration{}, turns: map[string]int{}}
 	in.namespaces, in.inGroup, in.uptime = g.layers, true, func() time.Duration { return s.now - in.startedAt }
 	in.next, in.status.Health = checkIn{ID: in.name, Name: in.name}, healthTrying
@@ -292,6 +293,7 @@ func (s *simulation) join(g *simGroup, cache layers) {
 		s.startApplication(in, "starts")
 	}
 	attempt()
+	return in
 }
 
 func (s *simulation) reader(in *simInstance) func(revisions, uint64) (layers, error) {
@@ -427,6 +429,7 @@ func (s *simulation) runApplication(in *simInstance) {
 
 	in.probes++
 	ok := !in.has(valueSick) && !(in.has(valueFlaky) && in.probes%3 != 0) && !in.isBroken && s.now >= s.outageEnd && (in.appAt < 7*time.Second || age > in.group.startup)
+	ok = ok && (in.failsIf == nil || !in.failsIf())
 	verdict, changed := in.tally.add(ok, age < simHealthy)
 	if !ok && age >= simHealthy {
 		in.miss()
@@ -738,15 +741,15 @@ func (s *simulation) planFault() {
 	}
 }
 
-// simulate plays one schedule, and then repairs the damage.
-func simulate(seed uint64) *simulation {
+// newSimulation starts the groups web and api, which share the layer common. If isApp, each has the
+// role app in its own layer, and web in the shared one too.
+func newSimulation(seed uint64, webSize, apiSize int, isApp bool) *simulation {
 	s := &simulation{rng: rand.New(rand.NewPCG(seed, 0)), actions: map[time.Duration][]func(){}, leaderSince: -time.Hour}
 	s.write("common", map[string]string{"C": "good C", "HIDDEN": "good hidden"}, false)
 	s.write("web", map[string]string{"A": "good A", "B": "good B", "HIDDEN": "good", "N0": "good", "N1": "good", "N2": "good"}, false)
 	s.write("api", map[string]string{"HIDDEN": "good"}, false)
 	s.history[0].keys, s.history[1].keys = nil, nil
-	isApp := s.rng.IntN(3) > 0
-	sizes := map[string]int{"web": pickOne(s.rng, 1, 2, 3, 4, 4, 5, 8, 9), "api": pickOne(s.rng, 0, 0, 2)}
+	sizes := map[string]int{"web": webSize, "api": apiSize}
 	for _, name := range []string{"web", "api"} {
 		g := &simGroup{
 			name: name, layers: references{{ns: "common"}, {ns: name}}, replaces: s.rng.IntN(4) > 0,
@@ -758,7 +761,13 @@ func simulate(seed uint64) *simulation {
 		}
 	}
 	s.advance(7*time.Second, nil)
+	return s
+}
 
+// simulate plays one random schedule, and then repairs the damage.
+func simulate(seed uint64) *simulation {
+	rng := rand.New(rand.NewPCG(seed, 1))
+	s := newSimulation(seed, pickOne(rng, 1, 2, 3, 4, 4, 5, 8, 9), pickOne(rng, 0, 0, 2), rng.IntN(3) > 0)
 	for range pickOne(s.rng, 0, 1, 1, 1, 2, 2, 3) {
 		s.planFault()
 	}
@@ -802,15 +811,22 @@ func TestRolloutSimulation(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("CONFMAN_SEED"), 10, 64); err == nil {
 		first, schedules = seed, 1
 	}
-	failures := 0
-	for seed := first; seed < first+schedules; seed++ {
-		s := simulate(seed)
-		if s.errs == nil {
-			continue
-		}
-		t.Errorf("CONFMAN_SEED=%d: %s", seed, s.errs[0])
-		if failures++; failures == 1 {
-			t.Logf("the schedule:\n%s", strings.Join(s.log, "\n"))
-		}
+	run := func(name string, schedules uint64, play func(seed uint64) *simulation) {
+		t.Run(name, func(t *testing.T) {
+			for seed := first; seed < first+schedules; seed++ {
+				if s := play(seed); s.errs != nil {
+					t.Fatalf("CONFMAN_SEED=%d: %s\n%s", seed, s.errs[0], strings.Join(s.log, "\n"))
+				}
+			}
+		})
 	}
+	for _, scenario := range simScenarios {
+		run(scenario.name, min(schedules, 10), func(seed uint64) *simulation {
+			s := newSimulation(seed, scenario.size, 0, scenario.isApp)
+			s.groups[0].replaces = false
+			scenario.play(simScript{s, s.groups[0]})
+			return s
+		})
+	}
+	run("random", schedules, simulate)
 }
