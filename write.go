@@ -342,8 +342,11 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 			return nil // still valid
 		}
 		cmd = &command{Op: opPatch, NS: c.ns}
-		if cmd.If, err = v.pinNamespace(c.ns, cond); err == nil {
-			cmd.Changes, err = plan(v)
+		if cmd.If, err = v.pinNamespace(c.ns, cond); err != nil {
+			return err
+		}
+		if cmd.Changes, err = plan(v); err == nil && len(cmd.Changes) > maxChanges {
+			return errWriteTooLarge
 		}
 		return err
 	}

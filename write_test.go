@@ -73,17 +73,15 @@ func TestRefusedPlanTakesNoLock(t *testing.T) {
 	startInmemLeader(t, n)
 	c := &request{s: s, ns: "app", r: httptest.NewRequestWithContext(t.Context(), "PATCH", "/", nil), start: time.Now()}
 	s.cfg.Cluster.RequestTimeout = 60_000
-	_, err := s.readModifyWrite(c, func(*view) ([]change, error) {
-		unlock, err := n.namespaces.lock("app", sharedLock, time.Now())
-		if err != nil {
-			t.Error("the namespace is locked during the first plan")
-			return nil, err
+	unlock, _ := n.namespaces.lock("app", sharedLock, time.Now()) // the exclusive lock is out of reach
+	defer unlock()
+	for _, plan := range []func(*view) ([]change, error){
+		func(*view) ([]change, error) { return nil, errWriteTooLarge },
+		func(*view) ([]change, error) { return make([]change, maxChanges+1), nil },
+	} {
+		if _, err := s.readModifyWrite(c, plan); !errors.Is(err, errWriteTooLarge) {
+			t.Errorf("got %v, want %v", err, errWriteTooLarge)
 		}
-		unlock()
-		return nil, errWriteTooLarge
-	})
-	if !errors.Is(err, errWriteTooLarge) {
-		t.Errorf("got %v, want the error of the plan", err)
 	}
 }
 
