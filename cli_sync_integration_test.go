@@ -201,7 +201,7 @@ func (s *kubeScene) playKubelet(api *kubeClient) {
 	reported := map[string]string{}
 	for isLast := false; !isLast; time.Sleep(500 * time.Millisecond) {
 		isLast = s.t.Context().Err() != nil
-		pods, _, _ := api.listPods(ctx)
+		pods, _, _ := listKube[kubePod](ctx, api, "pod", "") // the garbage collector may mark a deleted pod as failed
 		for _, p := range pods {
 			name, uid := p.Metadata.Name, p.Metadata.UID
 			if deleted := p.Metadata.DeletionTimestamp; isLast || !deleted.IsZero() {
