@@ -489,7 +489,7 @@ func (s *server) listEvents(c *request) error {
 				from = e.id
 				return true, nil
 			}
-			if scannedBytes >= maxAuthorScanBytes && c.query.Has("by") {
+			if scannedBytes >= maxAuthorScanBytes && (c.query.Has("by") || c.query.Has("namespaces")) {
 				p.endBefore(string(e.id.appendTo(nil)))
 				break
 			}
@@ -498,10 +498,10 @@ func (s *server) listEvents(c *request) error {
 			if !filter(e) {
 				continue
 			}
-			if !p.add(string(e.id.appendTo(nil)), e.json) {
+			if !p.hasRoomFor(string(e.id.appendTo(nil))) {
 				break
 			}
-			c.markRead(e.field("namespace"))
+			p.add(string(e.id.appendTo(nil)), c.exposeEvent(e))
 		}
 		return false, nil
 	})
@@ -511,8 +511,25 @@ func (s *server) listEvents(c *request) error {
 	return p.send(c)
 }
 
-// maxAuthorScanBytes limits how much one page with ?by scans, so that a client does not time out
-// while it looks for a rare author. Other filters predate this, and their pages are always full.
+// exposeEvent returns an event as the response carries it, and marks its namespace as read. With
+// ?omit-values, it empties the values instead, so that a client can follow changes without becoming
+// a reader.
+func (c *request) exposeEvent(e *eventRecord) []byte {
+	if !c.query.Has("omit-values") {
+		c.markRead(e.field("namespace"))
+		return e.json
+	}
+	ev := e.event()
+	for _, value := range []*string{ev.OldValue, ev.NewValue} {
+		if value != nil {
+			*value = ""
+		}
+	}
+	return marshalInTx(ev)
+}
+
+// maxAuthorScanBytes limits how much one page with ?by or ?namespaces scans, so that a client does
+// not time out while it looks for a rare match. The pages of other filters are always full.
 const maxAuthorScanBytes = 32 << 20
 
 // checkListStart returns an error if the audit log of ns cannot be listed backward from id.
@@ -534,8 +551,14 @@ type eventFilter func(*eventRecord) bool
 // The filter searches the raw JSON. Quotes inside JSON strings are escaped, so a pattern such as
 // `,"key":"x",` can only match the field itself.
 func (c *request) eventFilter() (eventFilter, error) {
-	if err := c.checkNotEmpty("key", "actor", "correlationId", "by"); err != nil {
+	if err := c.checkNotEmpty("key", "actor", "correlationId", "by", "namespaces"); err != nil {
 		return nil, err
+	}
+	var selected patterns
+	if c.query.Has("namespaces") {
+		if selected = splitPatterns(c.query.Get("namespaces")); selected.validate() != nil {
+			return nil, errBadRequest.errorf("namespaces must be a comma-separated list of namespaces or patterns such as *-production")
+		}
 	}
 	var patterns [][]byte
 	if c.ns != "" {
@@ -555,6 +578,11 @@ func (c *request) eventFilter() (eventFilter, error) {
 	return func(e *eventRecord) bool {
 		for _, pattern := range patterns {
 			if !bytes.Contains(e.json, pattern) {
+				return false
+			}
+		}
+		if selected != nil {
+			if ns := e.field("namespace"); ns == "" || !selected.match(ns) {
 				return false
 			}
 		}

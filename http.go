@@ -112,8 +112,8 @@ func (s *server) routes() []route {
 		{"POST", rolloutsPath, "", reader, ownNamespaces, noValues, "", `{"command":"node","layers":["web"],"id":"r1-a","name":"node@web1","seq":1,"health":"trying"}`, s.checkIn},
 		{"GET", "/api/v1/namespaces/{ns}/readers", "", admin, oneNamespace, noValues, "by apiKey limit cursor", "", s.listReaders},
 		{"GET", "/api/v1/readers", "", admin, ownNamespaces, noValues, "by apiKey limit cursor", "", s.listReaders},
-		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
-		{"GET", "/api/v1/audit", "", reader, ownNamespaces, listedValues, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, pathValues, "limit cursor each key actor by correlationId since until omit-values", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit", "", reader, ownNamespaces, listedValues, "limit cursor each key actor by correlationId since until namespaces omit-values", "", s.withEventStream(s.listEvents)},
 		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, noValues, "key dry-run", "", s.redactKey},
 		{"GET", "/api/v1/secrets", "", reader, ownNamespaces, noValues, "namespaces limit cursor", "", s.listSecrets},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, noValues, "limit cursor", "", s.listReverts},
@@ -494,7 +494,7 @@ func correlationID(r *http.Request) string {
 }
 
 // boolParams are the boolean query parameters. One that has no value is true.
-var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal", "replace-empty"}
+var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal", "replace-empty", "omit-values"}
 
 // parseQuery parses and validates the query string. It rejects parameters that no route of the
 // endpoint accepts, and drops boolean parameters that are false.

@@ -448,3 +448,22 @@ func TestUsageFileDamaged(t *testing.T) {
 		}
 	}
 }
+
+// TestOmitValues checks that the audit log without values has none, and is not a read.
+func TestOmitValues(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	n, name := c.leader(), "omit-values"
+	key := c.putAPIKey(name, `{"role":"reader"}`)
+	n.put(t, name, "k", "canary-1")
+	n.put(t, name, "k", "canary-2")
+	for _, target := range []string{"/api/v1/audit?namespaces=" + name + "&", "/api/v1/audit/" + name + "?"} {
+		body := string(mustDo(t, "GET", n.url+target+"omit-values", key, "").body)
+		if strings.Contains(body, "canary") || !strings.Contains(body, `"oldValue":"","newValue":""`) {
+			t.Errorf("%s: got %s, want empty values", target, body)
+		}
+	}
+	if reads := n.readers(t, "apiKey="+name); len(reads) > 0 {
+		t.Errorf("got the reads %+v, want none", reads)
+	}
+}

@@ -370,8 +370,7 @@ func (es *eventStream) next(v *view) (chunk []byte, more bool, err error) {
 		scanned++
 		es.last = e.id
 		if es.filter(e) {
-			chunk = fmt.Appendf(chunk, "id: %v\nevent: %s\ndata: %s\n\n", e.id, e.field("action"), e.json)
-			es.c.markRead(e.field("namespace"))
+			chunk = fmt.Appendf(chunk, "id: %v\nevent: %s\ndata: %s\n\n", e.id, e.field("action"), es.c.exposeEvent(e))
 		}
 	}
 	return chunk, false, nil
