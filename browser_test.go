@@ -26,29 +26,26 @@ import (
 	"time"
 )
 
-// consoleRuns counts the runs of each test, and laterClusters holds a cluster for each run after the
-// first. The lock of suite guards both.
+// consoleRuns counts the runs of each test, and consoleClusters holds a cluster for each run. The
+// lock of suite guards both.
 var (
-	consoleRuns   = map[string]int{}
-	laterClusters = map[int]*cluster{}
+	consoleRuns     = map[string]int{}
+	consoleClusters = map[int]*cluster{}
 )
 
-// consoleCluster is sharedCluster, except that each round of -count gets a new one, because these
-// tests expect their namespaces to have no history. A test may call it only once.
+// consoleCluster returns the cluster that the web UI's tests share. Each round of -count gets a new
+// one, because they expect their namespaces to have no history. No application may fail in it,
+// because every page would show that. A test may call it only once.
 func consoleCluster(t *testing.T) *cluster {
 	t.Helper()
-	c := sharedCluster(t)
 	suite.Lock()
 	defer suite.Unlock()
 	consoleRuns[t.Name()]++
 	run := consoleRuns[t.Name()]
-	if run == 1 {
-		return c
+	if consoleClusters[run] == nil {
+		consoleClusters[run] = startCluster(&suite, 3, stableLeader)
 	}
-	if laterClusters[run] == nil {
-		laterClusters[run] = startCluster(&suite, 3, stableLeader)
-	}
-	return laterClusters[run].forTest(t)
+	return consoleClusters[run].forTest(t)
 }
 
 // A browser is a headless Chromium process.
@@ -571,11 +568,15 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 		n.request(t, "PATCH", "/api/v1/config/"+from+"?seal", `{"API_TOKEN":"a","DB_PASSWORD":"b"}`)
 		n.patch(t, to, `{"debug":"false","server/port":80,"management/endpoints/web/exposure/include":"health"}`)
 		n.request(t, "PATCH", "/api/v1/config/"+to+"?seal", `{"DB_PASSWORD":"c"}`)
+		n.put(t, namesNamespace, "...rule/pay-*/pay-server", s.newAgeKey("server.key"))
+		reencrypt(t, n, from, "API_TOKEN", "a")
+		reencrypt(t, n, to, "DB_PASSWORD", "c")
 		n.put(t, namesNamespace, "...rule/pay-*/ana", s.newAgeKey("ana.key"))
 		var issued issuedKey
 		json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/pay-server", `{"role":"reader","namespaces":["pay-*"],"reads":["common"]}`).body, &issued)
 		for i, state := range []string{stateRunning, stateWaiting, stateFailed} {
 			report := programReport{ID: state, Name: fmt.Sprint("node@pay-", i), State: state, Revision: n.get(t, to, "debug").Revision}
+			report.Seen = n.lastEvent(t, to).Revision
 			report.Reason = map[string]string{stateFailed: strings.Repeat("the probe returned status 503. ", 20), stateWaiting: "waiting for node@pay-2"}[state]
 			keepReporting(t, n, issued.Key, to, report)
 		}
@@ -583,7 +584,16 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 
 	p.visit("#/")
 	p.waitText("1 failed", "tbody")
+	p.waitText("Restore the last good settings", "#failures")
+	p.waitText("need attention", "#attention")
 	check("failure at home")
+	p.visit("#/" + to + "/server/port")
+	p.fill("Value", "81")
+	p.review()
+	p.waitText("Will restart", "#impact")
+	check("review after a failure")
+	p.closeDialog()
+	p.click("Discard")
 	for _, view := range []string{"#/-/applications/" + to, "#/-/applications/" + from, "#/" + to + "/DB_PASSWORD", "#/" + to + "/server.port"} {
 		p.visit(view)
 		check(view)
@@ -593,6 +603,14 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	p.visit("#/-/sharing/" + to)
 	p.waitText("pay-server", "#readers")
 	check("sharing")
+	p.visit("#/-/secrets")
+	p.waitText("ana cannot decrypt it", "tbody")
+	check("secrets that need attention")
+	p.visit("#/" + namesNamespace)
+	check("sharing rules")
+	p.visit("#/-/history")
+	p.click("4 revisions")
+	check("re-encryptions")
 	p.visit("#/-/service/pay")
 	check("matrix with a failure")
 	p.click("Select all")
@@ -605,6 +623,7 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	check("API keys")
 	p.click("Revoke pay-server")
 	p.waitText(to, "#reads")
+	p.waitText("confman unshare", "#checklist")
 	check("revoking")
 	p.closeDialog()
 	p.click("New API key")
@@ -615,9 +634,22 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	check("new API key")
 	p.click("Review")
 	p.click("Create")
-	p.waitText("confman share -always " + to)
+	p.waitText("confman share -always '" + to + ",shpo'")
 	check("next steps")
 	p.closeDialog()
+}
+
+// reencrypt encrypts the value of a secret for the current recipients, as "confman reseal" does.
+func reencrypt(t *testing.T, n *node, ns, key, value string) {
+	t.Helper()
+	var list recipientList
+	json.Unmarshal(n.request(t, "GET", "/api/v1/namespaces/"+ns+"/recipients", "").body, &list)
+	recipients, _ := parseRecipients(strings.Join(list.publicKeys(), " "))
+	secret, err := encryptWithLabel(recipients, readLabel(n.get(t, ns, key).Value), value)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.put(t, ns, key, secret)
 }
 
 // keepReporting sends the report of an instance until the test ends. The function that it returns
@@ -863,6 +895,13 @@ func TestConsoleLayout(t *testing.T) {
 		} {
 			p.visit(view)
 			check(view)
+		}
+		if width < 500 {
+			for _, view := range []string{"#/-/history/shop-production", "#/shop-production"} {
+				p.visit(view)
+				p.waitFor(`scrollTo(0, 0), document.querySelector('.tab-bar').getBoundingClientRect().bottom - $('notices').offsetHeight < innerHeight / 3`)
+			}
+			p.visit("#/shop-production/" + long)
 		}
 		p.fill("Value", "short")
 		p.review()

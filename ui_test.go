@@ -397,6 +397,7 @@ func TestConsoleTimeTravel(t *testing.T) {
 	p.waitKeys("a b c d")
 	p.click("Compare")
 	p.waitText("1 setting differs. Select")
+	p.waitText("d by ops@test just now", "tbody")
 	p.fill("From", ns+"@sooon")
 	p.waitText("Enter a namespace with an optional time")
 	p.click("Select d")
@@ -404,6 +405,15 @@ func TestConsoleTimeTravel(t *testing.T) {
 	p.waitText("40 → 4")
 	p.confirm()
 	checkValues(t, n, ns, map[string]string{"d": "4"})
+
+	p.visit(fmt.Sprintf("#/-/compare/%s@%d/%[1]s@%[3]d", ns, first, second))
+	p.waitText("c by ops@test just now 3 Missing", "tbody") // the author of a deletion
+
+	// Only the Settings tab adds and exports settings.
+	for _, view := range []string{"history", "applications", "sharing"} {
+		p.visit("#/-/" + view + "/" + ns)
+		p.waitFor(`document.querySelector('.page-actions').innerText.trim() === 'More'`)
+	}
 
 	// The time field validates its input as the user types.
 	for _, typed := range []string{"1h", "19.12.2024", "yesterday 9:00"} {
@@ -533,17 +543,18 @@ func TestConsoleRedact(t *testing.T) {
 }
 
 // TestConsoleRollout checks that the review lists the applications that will restart, that progress
-// is reported after saving, and that a temporary change is undone if an application fails.
+// is reported after saving, and what becomes of a bad change to an application without -rolling.
 func TestConsoleRollout(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), consoleCluster(t)
-	n, ns := c.nodes[0], "console-programs"
+	b, c := openBrowser(t), startCluster(t, 1) // isolated, because every page shows a failure
+	n, ns := c.nodes[0], "shop"
 	n.put(t, ns, "LEVEL", "1")
-	s := newShell(t, adminKey, c.nodes[1])
-	v := s.startService(ns, "--", "sh", "-c", `[ "$LEVEL" = quit ] && exit 0; `+noteScript)
+	s := newShell(t, adminKey, n)
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
 	w := s.newTerminalSession("confman run " + ns)
 	w.typeKeys("$RUN bash --norc\n")
 	s.waitForPrograms(ns, `bash@\S+ .* next-start`)
+	s.waitForPrograms(ns, `(?m)^sh@\S+ .* running`)
 
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/LEVEL")
 	review := func(level string) {
@@ -552,38 +563,167 @@ func TestConsoleRollout(t *testing.T) {
 		p.review()
 		p.waitText("Will restart: sh@", "#impact")
 		p.waitText("Applies on next start: bash@", "#impact")
+		p.waitText("Roll back if it fails Keep this tab open", "#dialog")
 	}
 	review("2")
 	p.confirm()
 	p.waitText("1 of 1 instance updated. Applies on next start: bash@", "#toast")
 	v.waitForNote("2")
 
-	// Polling continues after a failed request, and after an empty list from a restarted node.
+	// The tab rolls a bad change back by default. Its polling continues after a failed request, and
+	// after an empty list from a restarted node.
 	review("bad")
-	p.click("15 min")
 	p.evalString(`(realFetch => {
 		const responses = [() => Promise.reject(new TypeError()), () => Response.json({items: []}, {headers: {'Confman-Node': 'node1'}})]
 		window.fetch = async (url, init) => /namespaces.*programs/.test(url) && responses.length ? responses.shift()() : realFetch(url, init)
 	})(fetch), 0`)
 	p.click("Save")
-	p.waitText("failed: exit status 3. Revision", "#notices")
+	p.waitText("failed: exit status 3. It was rolled back in", "#outcomes")
 	p.waitValue("2")
 	v.waitForNote("2")
-	p.click("Dismiss notice")
-	p.waitFor(`!$('notices').innerText.includes('failed')`)
+	p.click("Dismiss outcome")
+	s.waitForPrograms(ns, `(?m)^sh@\S+ .* running`)
+	p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => !$('failures'))`)
 
-	// A permanent change stays, but the notice offers Undo.
+	// Otherwise the change stays, and the next editor is not blamed for it.
 	review("bad")
-	p.confirm()
-	p.waitText("keep their previous settings", "#notices")
-	p.click("Undo…")
-	p.confirm()
-	p.waitValue("2")
+	p.click("Roll back if it fails")
+	p.click("Save")
+	p.waitText("It was not rolled back", "#outcomes")
+	blame := fmt.Sprintf("Revision @%d by ops@test changed LEVEL. Reported by", n.get(t, ns, "LEVEL").Revision)
+	bo := b.openSignedIn(n, c.putAPIKey("bo", `{"role":"admin"}`), "#/"+ns+"/COLOR")
+	bo.fill("Value", "red")
+	bo.review()
+	bo.waitText(blame, "#failed")
+	bo.waitText("Will restart", "#impact")
+	bo.waitGone("Roll back if it fails")
+	bo.confirm()
+	bo.waitText("It was not rolled back", "#outcomes")
+	bo.visit("#/-/cluster")
+	bo.waitText(blame, "#failures")
+	bo.click("Restore the last good settings")
+	bo.waitText("1 setting will change in one revision. LEVEL bad → 2", "#dialog")
+	bo.confirm()
+	checkValues(t, n, ns, map[string]string{"LEVEL": "2", "COLOR": "red"})
+	p.call(p.session, "Page.bringToFront", nil)
+	p.waitFor(`!$('failures')`)
+}
 
-	// An application that exits is not running with any settings.
-	review("quit")
+// TestConsoleRollingGroups checks that the web UI shows the leader's verdict on -rolling instances,
+// and rolls a change back only if the leader cannot.
+func TestConsoleRollingGroups(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startCluster(t, 1) // isolated, because every page shows a failure
+	n := c.nodes[0]
+	n.put(t, "common", "LEVEL", "1")
+	for _, role := range []string{"app", "reader"} {
+		ns := "as-" + role
+		n.put(t, ns, "NAME", ns)
+		s := newShell(t, c.putAPIKey(ns, `{"role":"`+role+`","namespaces":["`+ns+`"],"reads":["common"]}`), n)
+		for range 2 {
+			s.startService("-rolling", "-healthy", "1s", "common,"+ns, "--", "sh", "-c", noteScript)
+		}
+		s.waitForPrograms(ns, `(?s)running.*running`)
+	}
+	p := b.openSignedIn(n, adminKey, "")
+	review := func(ns, level, want string) {
+		t.Helper()
+		p.visit("#/" + ns + "/LEVEL")
+		p.fill("Value", level)
+		p.review()
+		p.waitText(want, "#dialog")
+	}
+
+	review("as-app", "2", "rolled back automatically if sh fails")
+	p.waitGone("Roll back if it fails")
 	p.confirm()
-	p.waitText("was not undone automatically. An application that exits with status 0 is not restarted.", "#notices")
+	p.waitText("2 of 2 instances updated", "#toast")
+	review("as-app", "bad", "rolled back automatically")
+	p.click("Save")
+	p.waitText("It was rolled back in", "#outcomes")
+	if e := n.lastEvent(t, "as-app"); e.Actor != "as-app" || n.get(t, "as-app", "LEVEL").Value != "2" {
+		t.Errorf("got %s, want a rollback to 2 by the leader", e.raw)
+	}
+	p.click("Dismiss outcome")
+
+	review("as-reader", "bad", "Roll back if it fails")
+	p.waitGone("rolled back automatically")
+	p.click("Save")
+	p.waitText("It was rolled back in", "#outcomes")
+	p.waitText("This setting does not exist", "#panel")
+	p.click("Dismiss outcome")
+
+	// A failure that starts elsewhere names only the revisions that each user can read.
+	newShell(t, adminKey, n).waitForPrograms("as-reader", `(?s)running.*running`)
+	n.patch(t, "as-reader", `{"LEVEL":"bad","OTHER":"1"}`)
+	failed := n.lastEvent(t, "as-reader").Revision
+	p.visit("#/")
+	p.waitText(fmt.Sprintf("Rollout failed in as-reader. Revision @%d by ops@test changed LEVEL, OTHER.", failed), "#failures")
+	limited := b.openSignedIn(n, c.putAPIKey("limited", `{"role":"admin","namespaces":["common"]}`), "")
+	limited.waitText("Rollout failed in common.", "#failures")
+	limited.waitFor(`!/Revision|LEVEL|Restore/.test($('failures').innerText) && $('failures').children.length === 1`)
+	n.put(t, "as-reader", "LEVEL", "3")
+	limited.waitFor(`!$('failures')`)
+}
+
+// TestConsoleWatches sends the reports of two instances, to check the watch on each saved change.
+func TestConsoleWatches(t *testing.T) {
+	t.Parallel()
+	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	n.patch(t, ns, `{"A":"good","B":"good"}`)
+	latest := func() uint64 { return n.lastEvent(t, ns).Revision }
+	var senders []func(programReport)
+	for _, id := range []string{"a", "b"} {
+		senders = append(senders, keepReporting(t, n, readerKey, ns, programReport{ID: id, Name: "api@" + id, State: stateRunning, Revision: latest()}))
+	}
+	report := func(state string, revision uint64) {
+		for i, id := range []string{"a", "b"} {
+			senders[i](programReport{ID: id, Name: "api@" + id, State: state, Revision: revision, Seen: latest()})
+		}
+	}
+	p := b.openSignedIn(n, adminKey, "")
+	save := func(key, value string, isGuarded bool) {
+		t.Helper()
+		p.visit("#/" + ns + "/" + key)
+		p.fill("Value", value)
+		p.review()
+		p.waitText("Roll back if it fails", "#dialog")
+		if !isGuarded {
+			p.click("Roll back if it fails")
+		}
+		p.click("Save")
+		p.waitSaved()
+	}
+	waitOutcomes := func(want int) {
+		t.Helper()
+		p.waitFor(fmt.Sprintf(`$('outcomes').children.length === %d && state.guardedChanges === 0`, want))
+		report(stateRunning, latest())
+		p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => !$('failures'))`)
+		p.evalString(`fill($('outcomes'))`)
+	}
+
+	// A second save does not end the watch on the first.
+	good := latest()
+	save("A", "bad", true)
+	save("B", "other", false)
+	report(stateFailed, good)
+	waitOutcomes(2)
+	checkValues(t, n, ns, map[string]string{"A": "good", "B": "other"})
+
+	// A rollback does not restore a value that never passed.
+	good = latest()
+	save("A", "bad", false)
+	save("A", "worse", true)
+	report(stateFailed, good)
+	waitOutcomes(2)
+	checkValues(t, n, ns, map[string]string{"A": "good"})
+
+	// Instances that die after they have passed are not counted as updated.
+	save("A", "fatal", true)
+	report(stateRunning, latest())
+	p.waitText("2 of 2 instances updated", "#toast")
+	report(stateFailed, latest())
+	p.waitText("0 of 2 instances updated", "#toast")
 }
 
 // TestConsoleClicks counts the clicks for two tasks, starting from the home page: undoing a change
@@ -741,6 +881,18 @@ func TestConsoleDrafts(t *testing.T) {
 	p.click("Back")
 	c.nodes[1].put(t, ns, "a", "news")
 	p.waitText("news", "tbody")
+
+	// After a lost response, a table catches up by itself, and a page can be loaded again.
+	const dropOne = `(real => { window.fetch = (url, init) => url.includes('%s') ? (window.fetch = real, Promise.reject(new TypeError())) : real(url, init) })(fetch), 0`
+	p.evalString(fmt.Sprintf(dropOne, "audit/"+ns))
+	c.nodes[1].put(t, ns, "a", "missed")
+	p.waitText("missed", "tbody")
+	p.visit("#/")
+	p.evalString(fmt.Sprintf(dropOne, "config/"+ns))
+	p.visit("#/" + ns)
+	p.waitText("Could not load this page")
+	p.click("Try again")
+	p.waitText("missed", "tbody")
 }
 
 // TestConsoleSearch searches all namespaces by name, value and comment, and pages through the
@@ -898,13 +1050,13 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.click("Create")
 	p.waitText("Copy it now")
 	blocks := strings.Split(p.evalString(`[...document.querySelectorAll('#dialog pre')].map(e => e.innerText).join('|')`), "|")
-	key, link, share, run := blocks[0], blocks[1], blocks[3], blocks[4]
+	key, link, share, run := blocks[0], blocks[1], blocks[2], blocks[5]
 	c.waitKeyKnown(key, true)
 	expiry := checkPolicy(`admin ["shop-*"] ["common"]`)
 	if days := time.Until(expiry).Hours() / 24; days < 89 || days > 90 {
 		t.Errorf("the API key expires in %.1f days, want 90", days)
 	}
-	if !strings.HasSuffix(link, "/#key="+key) || !strings.Contains(share, "confman share shop-dev web age1") ||
+	if !strings.HasSuffix(link, "/#key="+key) || share != "confman share -always 'shop-*' web age1..." ||
 		!strings.HasSuffix(run, "CONFMAN_KEY="+key+"\nconfman run -rolling shop-dev -- ./server") {
 		t.Errorf("got the next steps %q", blocks[1:])
 	}
@@ -954,6 +1106,28 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.confirm()
 	p.waitGone("web admin")
 	c.waitKeyKnown(key, false)
+
+	// The suggested sharing rule is never for all namespaces.
+	p.click("New API key")
+	p.fill("API key name", "root")
+	p.choose("Role", "admin")
+	p.choose("Scope", "all")
+	p.click("Review")
+	p.click("Create")
+	p.waitText("confman share -always PATTERN root age1...", "#dialog")
+	p.closeDialog()
+
+	p.click("Edit root")
+	p.choose("Role", "app")
+	p.click("Review")
+	p.confirm()
+	p.waitText("root app Read access to all namespaces, and rolls back a change that fails", "tbody")
+
+	// The history shows what changed.
+	p.visit("#/-/history")
+	p.waitText("updated API key web Role reader → admin", ".change")
+	p.waitText("updated API key web Role admin → reader Namespaces shop-* → all Also reads common → nothing", ".change")
+	p.waitText("created API key root Role admin", ".change")
 
 	// While a node is down, an API key that seems unused may not be.
 	c.putAPIKey("idle", `{"role":"reader"}`)
@@ -1148,10 +1322,188 @@ func TestConsoleUndone(t *testing.T) {
 	newShell(t, key, n).mustRun("set", ns, "g=1")
 	p.fill("Filter by actor", "ana")
 	p.waitFor(`[...document.querySelectorAll('.change-summary b')].map(e => e.textContent).join() === 'ana'`)
+	byAna := n.lastEvent(t, ns).Revision
+	check(byAna, byAna, "Undo")
+	p.waitText(fmt.Sprint("Undone in @", patch(`{"g":null}`)), ".change") // by someone whom the filter hides
 	p.fill("Filter by actor", "nobody")
 	p.waitText("No changes by nobody")
 	p.fill("Filter by actor", strings.Repeat("x", 100_000))
 	p.waitText("No changes by xxx")
+}
+
+// TestConsoleAudit filters the history by namespace and date, and downloads the result.
+func TestConsoleAudit(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	n.patch(t, "console-audit-prod", `{"a":1,"b":1,"c":1,"d":1,"e":1,"f":"<\u2028>"}`)
+	n.put(t, "console-audit-dev", "a", "1")
+	n.put(t, "console-audit.eu-prod", "a", "1")
+	p := b.openSignedIn(n, readerKey, "#/-/history")
+	p.allowErrors("400")
+	const filter, listed = "Namespaces, such as *-prod", `[...document.querySelectorAll('.change .chip')].map(e => e.textContent).join() === `
+	p.fill(filter, "a*b*")
+	p.waitText("namespaces must be")
+	p.fill(filter, "console-audit*-prod")
+	p.waitFor(listed + `'console-audit.eu-prod,console-audit-prod'`)
+
+	p.call(p.session, "Emulation.setTimezoneOverride", map[string]any{"timezoneId": "UTC"})
+	written, err := time.Parse(time.RFC3339, n.lastEvent(t, "console-audit-prod").Timestamp)
+	if err != nil {
+		t.Fatal(err)
+	}
+	day := func(offset int) string { return written.AddDate(0, 0, offset).Format(time.DateOnly) }
+	p.choose("To", day(-1))
+	p.waitText("No changes to console-audit*-prod in that period")
+	p.choose("From", day(0))
+	p.waitText("The last day is before the first")
+	p.choose("To", day(1))
+	p.waitFor(listed + `'console-audit.eu-prod,console-audit-prod'`)
+	p.choose("To", day(0))
+	p.fill(filter, "console-audit-prod")
+	p.waitFor(listed + `'console-audit-prod'`)
+
+	// The file has every event of a large change, exactly as it was hashed.
+	p.evalString(`(create => { URL.createObjectURL = blob => create(window.file = blob) })(URL.createObjectURL)`)
+	p.click("Download as JSON lines")
+	want := newShell(t, readerKey, n).mustRun("log", "console-audit-prod", "-json")
+	if got := p.evalString(`file.text()`); strings.TrimSpace(got) != strings.TrimSpace(want) || strings.Count(got, "\n") != 6 {
+		t.Errorf("got the file\n%s\nwant\n%s", got, want)
+	}
+}
+
+// TestConsoleReads checks that an open tab makes its user a reader only of what it shows.
+func TestConsoleReads(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startCluster(t, 1)
+	n := c.nodes[0]
+	check := func(want string) {
+		t.Helper()
+		var got []string
+		for _, r := range n.readers(t, "apiKey=ana") {
+			got = append(got, r.Namespace)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("ana has read %q, want %q", got, want)
+		}
+	}
+	p := b.openSignedIn(n, c.putAPIKey("ana", `{"role":"reader"}`), "")
+	n.put(t, "payroll", "a", "1")
+	n.put(t, "shop", "a", "1")
+	p.waitText("payroll 1 setting shop 1 setting", "tbody")
+	check("")
+
+	p.visit("#/shop")
+	n.put(t, "payroll", "a", "2")
+	for i := range 61 {
+		n.put(t, "shop", "a", fmt.Sprint("value-", i))
+	}
+	p.waitText("value-60", "tbody")
+	check("shop")
+
+	p.visit("#/-/history") // payroll is on the second page
+	check("shop")
+	p.click("Load older changes")
+	p.waitText("payroll", ".change")
+	check("payroll shop")
+}
+
+// TestConsoleOffboarding follows an admin who revokes a leaver's API key and finishes the job.
+func TestConsoleOffboarding(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startCluster(t, 1) // isolated, because it uses confman.names
+	n := c.nodes[0]
+	s := newShell(t, adminKey, n)
+	run := func(s *shell, args ...string) {
+		t.Helper()
+		if code, _, stderr := s.run("", args...); code != 0 {
+			t.Fatalf("confman %q: exit status %d: %s", args, code, stderr)
+		}
+	}
+	run(s, "share", "-always", "*-prod", "hosts", s.newAgeKey("age.key"), "-y")
+	run(s, "share", "-always", "*-prod,wiki", "ana", newShell(t, adminKey, n).newAgeKey("age.key"), "-y")
+	n.request(t, "PATCH", "/api/v1/config/pay-prod?seal", `{"A":"1","B":"1","C":"1","D":"1","E":"1","F":"1","G":"1"}`)
+	n.request(t, "PATCH", "/api/v1/config/shop-prod?seal", `{"TOKEN":"1"}`)
+	shared := n.lastEvent(t, "shop-prod").Revision
+	ana := newShell(t, c.putAPIKey("ana", `{"role":"admin"}`), n)
+	c.putAPIKey("ana-laptop", `{"role":"reader","principal":"ana"}`)
+	run(ana, "key", "add", "ci", "-role", "admin")
+	run(ana, "key", "add", "recreated", "-role", "admin")
+	c.deleteAPIKey("recreated")
+	c.putAPIKey("recreated", `{"role":"reader"}`)
+
+	// Sharing rules appear as rules, and the web UI does not delete one by any route.
+	p := b.openSignedIn(n, adminKey, "#/"+namesNamespace)
+	p.waitText("confman unshare -always '*-prod' ana", "#rules")
+	p.waitKeys("ana hosts")
+	p.visit("#/" + namesNamespace + "/...rule/wiki/ana")
+	p.waitText("Sharing rule: ana for wiki", "#panel h2")
+	p.waitFor(`!/Delete|Rename|Review/.test($('panel').innerText)`)
+	p.visit("#/-/history/" + namesNamespace)
+	p.waitText("Sharing rule: hosts for *-prod added hosts", ".change")
+	p.waitFor(`!/Undo|[.]{3}rule/.test($('main').innerText)`)
+	p.click("More")
+	p.click("Delete namespace…")
+	p.waitText("this deletes the last sharing rule", "#dialog")
+	p.waitText("confman unshare -always wiki ana", "#dialog")
+	p.waitFor(`$('save').disabled`)
+	p.closeDialog()
+
+	// The checklist stays open after the revocation.
+	p.visit("#/-/access")
+	p.click("Revoke ana")
+	p.waitText("ana keeps the sharing rules for *-prod, wiki", "#checklist")
+	p.click("Revoke")
+	p.waitText("Revoked API key ana", "#dialog")
+	p.waitText("ana has other API keys: ana-laptop.", "#checklist")
+	p.waitText("may still hold them: ci.", "#checklist")
+	p.waitText("confman unshare '*' ana", "#checklist")
+	p.click("Close")
+	p.visit("#/")
+	run(s, "unshare", "*", "ana", "-y")
+
+	p.click("8 secrets need attention")
+	p.waitText("8 secrets in 2 namespaces", "#total")
+	p.waitText("TOKEN shop-prod rotate", "tbody")
+
+	p.visit("#/-/history")
+	p.waitText("Re-encrypted 8 secrets in 2 namespaces (unverified): removed ana", ".fold")
+	p.waitGone("TOKEN re-encrypted")
+	p.click("revisions, ")
+	p.waitText("TOKEN re-encrypted (unverified) AGE_RECIPIENTS removed ana", ".folded")
+	p.waitFor(`!document.querySelector('.fold').innerText.includes('age1')`)
+
+	// Restoring an old secret warns only if that changes who can decrypt it, or nobody can tell.
+	restore := func(revision uint64, want string) {
+		t.Helper()
+		p.visit("#/shop-prod/TOKEN")
+		p.click(fmt.Sprint("Restore the value of revision ", revision))
+		p.waitReview()
+		got := p.evalString(`[...$('dialog').querySelectorAll('.callout')].map(e => e.innerText).join()`)
+		if !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("restoring revision %d: got the warning %q, want %q", revision, got, want)
+		}
+		p.closeDialog()
+	}
+	resealed := n.get(t, "shop-prod", "TOKEN").Revision
+	n.request(t, "PATCH", "/api/v1/config/shop-prod?seal", `{"TOKEN":"2"}`)
+	restore(resealed, "^$")
+	run(s, "share", "-always", "shop-prod", "eu", newShell(t, adminKey, n).newAgeKey("age.key"), "-y")
+	restore(shared, `ana \S+ can decrypt TOKEN.* eu \S+ cannot decrypt TOKEN`)
+	p.visit("#/-/secrets")
+	p.waitText("7 secrets in 1 namespace", "#total")
+
+	// An edit among many re-encryptions keeps its revision out of the fold.
+	changes := map[string]string{}
+	recipients, _ := parseRecipients(n.get(t, namesNamespace, "hosts").Value)
+	for _, key := range []string{"A", "B", "C", "D", "E", "F", "G"} {
+		changes[key], _ = encryptWithLabel(recipients, readLabel(n.get(t, "pay-prod", key).Value), "1")
+	}
+	changes["EDIT"] = "hidden"
+	reencrypt(t, n, "pay-prod", "A", "1")
+	body, _ := json.Marshal(changes)
+	n.patch(t, "pay-prod", string(body))
+	p.visit("#/-/history")
+	p.waitFor(fmt.Sprintf(`!!$('change-%d')`, n.get(t, "pay-prod", "EDIT").Revision))
 }
 
 // TestConsoleEnvSecrets checks how secrets affect the home page, and the import and export of a .env
@@ -1298,14 +1650,10 @@ func TestConsolePromotion(t *testing.T) {
 	n.put(t, namesNamespace, "...rule/pay-*/ana", ana)
 	p.waitText("ana "+ana, "#recipients")
 	p.waitText("cannot decrypt", "#secrets .error")
-	recipients, _ := parseRecipients(hosts + " " + ana)
-	reencrypted, err := encryptWithLabel(recipients, readLabel(n.get(t, to, "TOKEN").Value), "hunter2")
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.put(t, to, "TOKEN", reencrypted)
+	reencrypt(t, n, to, "TOKEN", "hunter2")
 	p.waitText("no", "#secrets .badge")
 	p.click("History")
+	p.click("3 revisions")
 	p.waitText("TOKEN re-encrypted (unverified)", ".change")
 
 	// The sharing rule for * is named even though it leaves a namespace unmanaged.
@@ -1321,7 +1669,7 @@ func TestConsolePromotion(t *testing.T) {
 // TestConsoleApplications checks that every tab shows a failed rollout, wherever it was started.
 func TestConsoleApplications(t *testing.T) {
 	t.Parallel()
-	b, c, service := openBrowser(t), consoleCluster(t), "console-apps"
+	b, c, service := openBrowser(t), startCluster(t, 3), "console-apps" // isolated, because every page shows a failure
 	n, ns := c.nodes[0], service+"-prod"
 	n.put(t, service+"-dev", "LEVEL", "1")
 	n.put(t, ns, "LEVEL", "1")
@@ -1337,20 +1685,22 @@ func TestConsoleApplications(t *testing.T) {
 	p.waitText("1 instance: 1 failed", "#total")
 	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
 		p.visit(view)
-		p.waitText("1 instance failed in "+ns, "#failures")
+		p.waitText("Rollout failed in "+ns, "#failures")
+		p.waitGone("Restore") // the user is a reader
 	}
 	p.visit("#/")
 	p.fill("Filter services", service)
 	p.waitText(service+" dev 1 prod 1 1 failed", "tbody")
 	n.put(t, ns, "LEVEL", "2")
 	p.waitGone("1 failed")
+	p.waitGone("Rollout failed")
 }
 
 // TestConsoleSyncedObjects sends the reports of "confman sync". Unlike a job, an object that
 // restarts nothing is awaited after a save.
 func TestConsoleSyncedObjects(t *testing.T) {
 	t.Parallel()
-	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-sync"
+	b, n, service := openBrowser(t), startCluster(t, 1).nodes[0], "console-sync" // isolated, because every page shows a failure
 	ns, prod := service+"-dev", service+"-prod"
 	n.put(t, ns, "LEVEL", "1")
 	n.put(t, prod, "LEVEL", "0")
@@ -1380,16 +1730,16 @@ func TestConsoleSyncedObjects(t *testing.T) {
 	save("3", "15 min")
 	db.State, db.Seen, db.Reason = stateFailed, latest(), "not owned by sync"
 	report(db)
-	p.waitText(fmt.Sprintf("secret/db@shop failed: not owned by sync. Revision @%d was undone in", db.Seen), "#notices")
+	p.waitText("secret/db@shop failed: not owned by sync. It was rolled back in", "#outcomes")
 	p.waitValue("2")
 	p.visit("#/-/applications/" + ns)
 	p.waitText(fmt.Sprintf("@%d Changes since not owned by sync", db.Revision), "tbody")
 
 	p.visit("#/-/service/" + service)
-	p.waitText("1 instance failed in "+ns+". secret/db@shop: not owned by sync", "#failures")
+	p.waitText("secret/db@shop failed: not owned by sync", "#failures")
 	p.click("Select LEVEL")
 	p.click("Promote…")
-	p.waitText("1 instance failed in "+ns, "#dialog")
+	p.waitText("A rollout failed in "+ns, "#dialog")
 	p.closeDialog()
 
 	// An instance that waits for its splay shows until when.
@@ -1447,6 +1797,17 @@ func TestConsoleImportExport(t *testing.T) {
 		}
 	}
 
+	// The format of pasted text is recognized.
+	p.visit("#/-/import/" + ns)
+	for _, paste := range [][2]string{
+		{"yaml", "# pool\ndb:\n  url: a=b\nport: 80\n"}, {"env", "URL=http://a\nNOTE=\"one\ntwo: 2\"\n"},
+		{"yaml", "---\nflags: -Dx=1\nport: 80\n"}, {"toml", "port = 80\n[db]\nurl = \"a\"\n"},
+	} {
+		p.fill("Settings to import", paste[1])
+		p.waitFor(control("Format") + `.value === '` + paste[0] + `'`)
+		p.waitText("2 new settings", "#import-status")
+	}
+
 	// Every syntax error in a .env file is reported. Ambiguous syntax causes a warning.
 	p.visit("#/-/import/" + ns)
 	p.fill("Namespace", ns+"-env")
@@ -1498,6 +1859,7 @@ func TestConsoleSecrets(t *testing.T) {
 	// The namespace has no recipients yet. The input is kept, but not in browser storage.
 	const notStored = `!JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter')`
 	p.waitText("confman share -always vault")
+	p.waitText("is the public key that confman -keygen age prints")
 	p.waitFor(notStored)
 	recipients := s.newAgeKey("age.key")
 	n.patch(t, namesNamespace, `{"ana":"`+recipients+`","bo":"age1notarecipient"}`)

@@ -1,13 +1,13 @@
 // Lists, creates, edits and revokes API keys.
 
-import {readersList} from './readers.js'
+import {revoke} from './revoke.js'
 import {review} from './review.js'
-import {loadLive, ignoreOutage} from './store.js'
-import {quiet, get, getList} from './api.js'
+import {loadLive} from './store.js'
+import {getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, pageHeader, recordCell, recordTable, openDialog,
   cancelButton, submitButton, showError} from './components.js'
 import {state, isUnrestrictedAdmin} from './state.js'
-import {isSystem, matchesPattern} from './services.js'
+import {isSystem, matchesPattern, namesNamespace} from './services.js'
 import {ago, longDate, mono, runCommand, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -20,7 +20,8 @@ export function describeAccess({role, namespaces, reads, through, grants = []}) 
   const all = [{role, namespaces}, ...reads ? [{role: 'reader', namespaces: reads}] : grants.slice(1)]
   return all.map(({role, namespaces}) =>
     h('p', role === 'admin' ? 'Read-write access to ' : 'Read access to ',
-      namespaces && !namespaces.includes('*') ? mono(namespaces.join(', ')) : 'all namespaces'))
+      namespaces && !namespaces.includes('*') ? mono(namespaces.join(', ')) : 'all namespaces',
+      role === 'app' && ', and rolls back a change that fails'))
 }
 
 const listKeys = (query, signal) => getList('/keys', query, {signal, headers: {'Confman-Include': 'etag'}})
@@ -37,7 +38,7 @@ export async function accessView(route, signal) {
     const {items, unreadNodes, recordedSince} = await listKeys({}, signal)
     const unused = unreadNodes ? 'unknown'
       : recordedSince ? 'not since ' + new Date(recordedSince).toLocaleString('en') : 'no use recorded'
-    fill(rows, items.map(key => keyRow(key, unused)))
+    fill(rows, items.map(key => keyRow(key, items, unused)))
     fill(warning, unreadNodes && callout('warning',
       `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
   })
@@ -56,7 +57,7 @@ export async function accessView(route, signal) {
   ]}
 }
 
-function keyRow(key, unused) {
+function keyRow(key, all, unused) {
   const {name, principal, role, issuer, claims, lastUsed, notAfter, source, through} = key
   const isExpired = Date.parse(notAfter) < Date.now()
   const claimList = Object.entries(claims ?? {}).map(claim => claim.join('=')).join(', ')
@@ -71,25 +72,8 @@ function keyRow(key, unused) {
       !notAfter ? h('span.muted', 'never') : isExpired ? badge('expired', 'warning') : longDate(notAfter)),
     h('td.actions', source === 'file' ? h('span.hint', 'Defined in the configuration file') : h('div.row',
       !through && button('Edit…', () => editKey(key), {kind: 'small', 'data-row': true, 'aria-label': 'Edit ' + name}),
-      button('Revoke…', () => revoke(key),
+      button('Revoke…', () => revoke(key, all),
         {kind: 'small danger', 'data-row': !!through, 'aria-label': 'Revoke ' + name}))))
-}
-
-function revoke({name, issuer, through}) {
-  const reads = h('div.stack', {id: 'reads', role: 'status'}, h('p.muted', 'Loading…'))
-  getList('/readers', {apiKey: name}).then(
-    list => fill(reads, readersList(list, 'namespace')),
-    ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
-  review({
-    title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
-    notes: [
-      h('p', through
-        ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
-        : 'The API key stops working immediately. This cannot be undone.'),
-      h('section', h('h3', 'What it has read'), reads),
-    ],
-    request: {method: 'DELETE', path: '/keys/' + name},
-  })
 }
 
 const splitList = text => text.split(/[\s,]+/).filter(Boolean)
@@ -161,7 +145,10 @@ function editKey(key, notice) {
   const name = h('input.mono', {
     required: true, placeholder: 'web-server', 'data-autofocus': true, autocapitalize: 'off',
   })
-  const role = selectOf([['reader', 'reader (read-only)'], ['admin', 'admin (read-write)']], key?.role ?? 'reader')
+  const role = selectOf([
+    ['reader', 'reader (read-only)'], ['app', 'app (read-only, but rolls back a change that fails)'],
+    ['admin', 'admin (read-write)'],
+  ], key?.role ?? 'reader')
   const scope = selectOf([['some', 'Some namespaces'], ['all', 'All namespaces, including future ones']],
     key && !key.namespaces ? 'all' : 'some')
   const namespaces = patternsInput(key?.namespaces, 'shop-dev, billing-*')
@@ -225,6 +212,12 @@ function reviewKey(old, name, policy, onBack) {
   })
 }
 
+/** Returns the command that shares the secrets of some patterns. It never shares them all. */
+function shareCommand(patterns, name) {
+  const some = patterns?.filter(pattern => pattern !== '*' && pattern !== namesNamespace).join()
+  return `confman share -always ${some ? shellWord(some) : 'PATTERN'} ${shellWord(name)} age1...`
+}
+
 /**
  * Shows a new API key and how to use it. The server returns it only once, so it is lost if the
  * response was.
@@ -236,7 +229,7 @@ function showNewKey(issued) {
       title, actions, body: h('p', 'The API key was created, but the response was lost. Revoke it and create another.'),
     })
   }
-  const url = new URL('.', location.href).href, name = shellWord(issued.name)
+  const url = new URL('.', location.href).href, name = issued.principal || issued.name
   const isAllowed = ({path}) => issued.namespaces?.some(pattern => matchesPattern(pattern, path))
   const ns = [...state.namespaces.values()].find(ns => !isSystem(ns) && isAllowed(ns))?.path ??
     issued.namespaces?.find(ns => !ns.includes('*')) ?? 'NAMESPACE'
@@ -246,21 +239,26 @@ function showNewKey(issued) {
     runCommand(ns),
   ]
   const step = (text, code, label) => [h('p', text), codeBlock(code, label)]
-  const sharing = h('div.stack')
-  const showSharing = isManaged => fill(sharing, step('Share the secrets with that public key.',
-    `confman share ${isManaged ? '-always ' : ''}${ns} ${name} age1...`, 'share command'))
-  showSharing(false)
-  get(`/namespaces/${ns}/recipients`, {}, quiet).then(({body}) => showSharing(body.managed), ignoreOutage)
+  const share = (patterns, label) => {
+    const command = shareCommand(patterns, name)
+    return step(['Share the secrets with that public key.', command.includes(' PATTERN ') &&
+      [' Replace PATTERN with the namespaces that need it, such as ', mono(`'*-dev'`), '.']], command, label)
+  }
   openDialog({
     title, actions, isWide: true,
     body: [
       h('section.stack', step('Copy it now. It will not be shown again.', issued.key, 'API key')),
-      h('section.stack', h('h3', 'For a person'),
-        step('Send them this sign-in link.', `${url}#key=${issued.key}`, 'sign-in link')),
+      issued.role !== 'app' && h('section.stack', h('h3', 'For a person'),
+        step('Send them this sign-in link.', `${url}#key=${issued.key}`, 'sign-in link'),
+        issued.role === 'admin' && [
+          h('p', 'If they need to decrypt secrets, ask for the public key that ', mono('confman -keygen age'),
+            ' prints on their machine.'),
+          share(issued.namespaces, 'share command for a person'),
+        ]),
       h('section.stack', h('h3', 'For an application'),
         step('If it needs secrets, run this on its host to print a public key.', 'confman -keygen age',
           'keygen command'),
-        sharing,
+        share(issued.namespaces, 'share command'),
         step('Then start it on that host.', run.join('\n'), 'run commands'),
         location.protocol === 'https:' &&
           h('p.hint', 'If the cluster has its own CA, also set ', mono('CONFMAN_CA'), ' to its certificate file.')),

@@ -137,12 +137,14 @@ export const findNote = ({codedNotes = []}, code) => codedNotes.find(note => not
 
 /**
  * Streams the audit log of one namespace, or of all. It calls onEvents with each batch, and returns
- * when the stream ends. It starts after the revision since, or after the event id.
+ * when the stream ends. It starts after the revision since, or after the event id. The stream of all
+ * namespaces has '' for every value, or an open tab would make its user a reader of them all.
  * @param {string} ns
  * @param {{since?: number, id?: string}} position
  */
 export async function streamEvents(ns, {since, id}, signal, onEvents) {
-  const response = await fetch(`api/v1/audit${ns && '/' + ns}${id ? '' : '?since=' + since}`, {
+  const query = queryString({since: !id && since, 'omit-values': !ns})
+  const response = await fetch(`api/v1/audit${ns && '/' + ns}${query}`, {
     signal,
     cache: 'no-store',
     headers: {'X-API-Key': state.apiKey, Accept: 'text/event-stream', ...id && {'Last-Event-ID': id}},

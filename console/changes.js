@@ -2,9 +2,10 @@
 
 import {redact} from './actions.js'
 import {isConfigEvent} from './store.js'
-import {maskedDiff, mayLeak} from './diff.js'
+import {diff, maskedDiff, mayLeak} from './diff.js'
 import {button} from './components.js'
 import {isUnrestrictedAdmin} from './state.js'
+import {recipientsKey, namesNamespace, sharingRuleOf, splitPublicKeys} from './services.js'
 import {h} from './dom.js'
 
 /** Describes an event other than a change to a setting. */
@@ -22,11 +23,61 @@ export const describeEvent = ({action, key, oldValue}) => ({
   'store.restore': 'restored from a backup',
 }[action] || action)
 
-/** Renders what an event changed. A possible password is masked, and an old one can be redacted. */
-export function eventDiff(event) {
+// The fields of an API key in an audit event: their labels, and what their absence means.
+const policyFields = {
+  role: ['Role'], principal: ['Principal'], namespaces: ['Namespaces', 'all'], reads: ['Also reads', 'nothing'],
+  notAfter: ['Expires', 'never'], issuer: ['Issuer', 'none'], claims: ['Claims', 'none'],
+  oldUntil: ['Replaced secret works until', 'none'],
+}
+
+/** Renders the fields of an API key that an event changed. */
+export function policyDiff({key, oldValue, newValue}) {
+  const [before, after] = [oldValue, newValue].map(text => JSON.parse(text))
+  const format = value => Array.isArray(value) ? value.join(', ')
+    : value instanceof Object ? Object.entries(value).map(claim => claim.join('=')).sort().join(', ') : value
+  return Object.entries(policyFields).map(([name, [label, absent]]) => {
+    const [from, to] = [before, after].map(policy => policy && (format(policy[name]) ?? absent))
+    const isDefault = name === 'principal' ? (from ?? to) === key : name !== 'namespaces' && (from ?? to) === absent
+    if (before && after ? from === to : isDefault) return null
+    const entry = value => ({value, type: 'string'})
+    return h('div.diff-row', h('span.muted', label),
+      before && after ? diff(entry(from), entry(to)) : h('span.inline-diff', h(after ? 'ins' : 'del', from ?? to)))
+  })
+}
+
+/** Reports whether an event changes who is a recipient of secrets. */
+export const changesRecipients = event => isConfigEvent(event) && !event.redacted &&
+  (event.key === recipientsKey && event.namespace !== namesNamespace || !!sharingRuleOf(event.namespace, event.key))
+
+/** Returns the names of the recipients that an event added and removed. */
+export function recipientChanges({oldValue, newValue}, nameOf) {
+  const [before, after] = [oldValue, newValue].map(list => new Set(splitPublicKeys(list)))
+  const onlyIn = (a, b) => [...a].filter(publicKey => !b.has(publicKey)).map(publicKey => nameOf(publicKey))
+  return {added: onlyIn(after, before), removed: onlyIn(before, after)}
+}
+
+/** Renders the results of recipientChanges as one. */
+export function recipientsDiff(changes) {
+  const part = (verb, tag) => {
+    const names = [...new Set(changes.flatMap(change => change[verb]))]
+    return names.length > 0 && [h('span.muted', verb + ' '), h(tag, names.join(', ')), ' ']
+  }
+  const parts = [part('removed', 'del'), part('added', 'ins')].filter(Boolean)
+  return h('span.inline-diff', parts.length ? parts : h('span.muted', 'same recipients'))
+}
+
+/**
+ * Renders what an event changed. A possible password is masked, and an old one can be redacted.
+ * With nameOf, public keys appear by name.
+ */
+export function eventDiff(event, nameOf) {
   const {namespace, key, revision, type, redacted} = event, label = `${key} in revision ${revision}`
   if (!isConfigEvent(event)) return h('span.muted', describeEvent(event))
   if (redacted?.oldValue && redacted.newValue) return h('span.muted', 'Values redacted')
+  const isPublic = list => splitPublicKeys(list).every(word => word.startsWith('age1'))
+  if (nameOf && changesRecipients(event) && isPublic(event.oldValue) && isPublic(event.newValue)) {
+    return recipientsDiff([recipientChanges(event, nameOf)])
+  }
 
   const entry = (value, type, isRedacted) => value === null ? null : {value, type, isRedacted}
   // An event that keeps the value must have changed the type.

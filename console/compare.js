@@ -2,7 +2,8 @@
 
 import {valuePreview} from './tables.js'
 import {copySettings, restore} from './actions.js'
-import {loadLive} from './store.js'
+import {settingName} from './secrets.js'
+import {loadLive, isConfigEvent} from './store.js'
 import {configPath, get} from './api.js'
 import {maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader,
@@ -10,7 +11,7 @@ import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTa
 import {parseTime} from './time.js'
 import {canWrite, href, viewHref, go} from './state.js'
 import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey, recipientsLast} from './services.js'
-import {count, keyName, number, typeName} from './format.js'
+import {ago, count, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -25,6 +26,16 @@ function parseRef(text) {
 const validateRef = text =>
   parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}
 const namespaceOf = ref => ref.split('@')[0]
+
+/** Sets author on the rows of a comparison within one namespace: who made each key what it is at ref. */
+async function addAuthors(rows, ref, signal) {
+  const [ns, until] = ref.split('@')
+  const log = rows.some(({to}) => !to) &&
+    await get('/audit/' + ns, {until, limit: 1000, 'omit-values': true}, {signal, quiet: true})
+  const latest = new Map(log?.body?.items.filter(isConfigEvent).reverse()
+    .map(({key, actor, timestamp}) => [key, {updatedBy: actor, updatedAt: timestamp}]))
+  for (const row of rows) row.author = row.to ?? latest.get(row.key)
+}
 
 /** @type {import('./router.js').View} */
 export async function compareView({ns, args}, signal) {
@@ -48,11 +59,14 @@ export async function compareView({ns, args}, signal) {
     ({target}) => select(rows.filter(row => isSelectable(row) && row.key !== recipientsKey), target.checked))
   const table = pagedTable({
     kind: 'matrix comparison', label: 'Differences',
-    signatureOf: row => JSON.stringify([row.key, row.from?.revision, row.to?.revision, selected.has(row.key)]),
+    signatureOf: row =>
+      JSON.stringify([row.key, row.from?.revision, row.to?.revision, row.author?.updatedAt, selected.has(row.key)]),
     renderRow: row => h('tr',
       canCopy && h('td.select', isSelectable(row) &&
         checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
-      h('th.key', {scope: 'row'}, keyName(row.key)), sides(row, from, to)),
+      h('th.key', {scope: 'row'}, settingName(ns, row.key),
+        row.author && h('p.hint', `by ${row.author.updatedBy} `, ago(row.author.updatedAt))),
+      sides(row, from, to)),
   })
   fill(table.head, canCopy && h('th.select', selectAll), h('th.key', 'Key'),
     [from, to].map(ref =>
@@ -75,6 +89,7 @@ export async function compareView({ns, args}, signal) {
     try {
       const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal})
         : {body: {items: [], pagination: {}}}
+      if (namespaceOf(from) === namespaceOf(to)) await addAuthors(body.items, to, signal)
       rows = body.items.toSorted(recipientsLast)
       table.element.hidden = !from || !to
       fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ',

@@ -222,14 +222,22 @@ export function closeDialog() {
 export const cancelButton = (label = 'Cancel') => button(label, closeDialog)
 export const submitButton = (label, props) => button(label, null, {kind: 'primary', type: 'submit', ...props})
 
+const dismissButton = (label, dismiss) => button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': label})
+
+export const toastDuration = 15e3
 let toastTimer
 
 export function toast(...content) {
   const dismiss = () => fill($('toast'))
-  fill($('toast'), h('span', content),
-    button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': 'Dismiss message'}))
+  fill($('toast'), h('span', content), dismissButton('Dismiss message', dismiss))
   clearTimeout(toastTimer)
-  toastTimer = setTimeout(dismiss, 15e3)
+  toastTimer = setTimeout(dismiss, toastDuration)
+}
+
+/** Shows a message until the user dismisses it, who may be away when it appears. */
+export function lastingToast(...content) {
+  const element = h('div.toast', h('span', content), dismissButton('Dismiss outcome', () => element.remove()))
+  $('outcomes').append(element)
 }
 
 /** Shows an error where the user is looking: in the open dialog, or else as a toast. */

@@ -14,11 +14,12 @@
 //   setting.js       the side panel of one setting
 //   history.js       the audit log
 //   applications.js  the applications of a namespace
-//   sharing.js       the recipients, secrets and readers of a namespace
+//   sharing.js       sharing rules, recipients, readers, and secrets that need attention
 //   compare.js       comparing namespaces and revisions
 //   search.js        search across namespaces
 //   cluster.js       the status of the nodes
 //   access.js        API keys
+//   revoke.js        revoking an API key
 //   promote.js       promoting settings to another environment
 //   tables.js        parts that several views share
 //   import.js        importing a file
@@ -31,8 +32,10 @@
 //   actions.js       create, rename, copy, delete, undo, restore and redact
 //   drafts.js        unsaved edits and conflicts
 //   review.js        reviewing and sending a write
-//   programs.js      following a rollout
-//   rollout.js       the rules for tallying a rollout, shared with the CLI
+//   progress.js      following the rollout of a saved change, and rolling it back
+//   failures.js      failed rollouts
+//   programs.js      the instances that a change affects
+//   rollout.js       tallying the instances that the leader does not judge, shared with the CLI
 //   secrets.js       recipients, and describing secrets
 //   rules.js         validation rules
 // Infrastructure:
@@ -57,8 +60,9 @@ import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
 import {clusterView} from './cluster.js'
+import {pollFailures} from './failures.js'
 import {views, navigate} from './router.js'
-import {resync, connect, disconnect, pollStatus, pollFailures, isRedaction} from './store.js'
+import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
 import {send} from './api.js'
 import {toast, showError} from './components.js'
 import {state, on, emit, tabStorage, deviceStorage, drafts} from './state.js'
@@ -67,7 +71,7 @@ import {$, fill, lazy} from './dom.js'
 const {settingView} = lazy('./setting.js')
 const {historyView} = lazy('./history.js')
 const {applicationsView} = lazy('./applications.js')
-const {sharingView} = lazy('./sharing.js')
+const {sharingView, secretsView} = lazy('./sharing.js')
 const {compareView} = lazy('./compare.js')
 const {searchView} = lazy('./search.js')
 const {accessView} = lazy('./access.js')
@@ -76,7 +80,7 @@ const {importView} = lazy('./import.js')
 Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
   compare: compareView, search: searchView, cluster: clusterView, access: accessView, import: importView,
-  applications: applicationsView, sharing: sharingView,
+  applications: applicationsView, sharing: sharingView, secrets: secretsView,
 })
 
 const isSignedIn = () => !!state.me.role && !$('signin')
@@ -152,7 +156,7 @@ addEventListener('unhandledrejection', event => {
 
 addEventListener('hashchange', () => location.hash.startsWith('#key=') ? start() : isSignedIn() && navigate())
 addEventListener('keydown', onKeyDown)
-addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault() })
+addEventListener('beforeunload', event => { if (drafts.size || state.guardedChanges) event.preventDefault() })
 
 addEventListener('visibilitychange', () => { // all tabs share six connections to a node
   if (document.hidden || !isSignedIn()) return disconnect()

@@ -21,9 +21,13 @@ async function download(ref, format) {
   const warning = `This file holds ${count(secrets, 'secret')} as ciphertext. For the plaintext, a recipient can run `
   const heading = secrets && format === 'env' ? `# ${warning}${command}\n` : ''
   if (secrets) toast(warning, mono(command))
+  downloadFile(`${ref}.${format === 'flat' ? 'json' : format}`, [heading, body])
+}
 
-  const url = URL.createObjectURL(new Blob([heading, body]))
-  h('a', {href: url, download: `${ref}.${format === 'flat' ? 'json' : format}`}).click()
+/** Saves the concatenation of some strings as a file. */
+export function downloadFile(name, parts) {
+  const url = URL.createObjectURL(new Blob(parts))
+  h('a', {href: url, download: name}).click()
   setTimeout(() => URL.revokeObjectURL(url), 60e3) // Safari reads the URL some time after the click
 }
 

@@ -2,34 +2,89 @@
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
-import {eventDiff} from './changes.js'
+import {eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff} from './changes.js'
+import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
+import {loadNames, settingName} from './secrets.js'
 import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
-import {quiet, configPath, get, getAll, ifMissing} from './api.js'
+import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
 import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
 import {state, on, canRead, canWrite, href, refOf} from './state.js'
-import {isProduction} from './services.js'
-import {ago, count, keyName, linkify, number} from './format.js'
+import {isProduction, isReencryption, sharingRuleOf} from './services.js'
+import {ago, count, linkify, number} from './format.js'
 import {h, fill, renderList} from './dom.js'
 
 const pageSize = 60 // revisions
 const maxInline = 4 // a revision with more settings collapses to one line
 const maxExpanded = 1000
 
-const preferences = new Map() // by reference, so that going back shows the same list
+/**
+ * @typedef {object} Filters
+ * @property {number} limit        of revisions
+ * @property {boolean} isLastHour
+ * @property {string} actor
+ * @property {string} namespaces   patterns
+ * @property {string} from         the first day as YYYY-MM-DD, or ''
+ * @property {string} to           the last day
+ */
 
-/** Loads the newest revisions. A large one includes only a few of its events. */
-async function loadChanges({ns, when}, {limit, isLastHour, actor}, signal) {
-  const events = [], query = {limit: 400, each: maxInline, until: when, since: isLastHour && '-1h', by: actor}
+/** @type {Map<string, Filters>} By reference, so that going back shows the same list. */
+const preferences = new Map()
+
+const auditPath = ns => '/audit' + (ns && '/' + ns)
+
+/**
+ * Returns the query that selects the events of a view. Days are in local time.
+ * @param {import('./state.js').Route} route
+ * @param {Filters} filters
+ */
+function queryOf({when}, {isLastHour, actor, namespaces, from, to}) {
+  const start = from && new Date(from + 'T00:00'), end = to && new Date(to + 'T24:00'), now = new Date()
+  if (start > now) throw problem({status: 400, detail: 'The first day is in the future'})
+  if (start && end && start >= end) throw problem({status: 400, detail: 'The last day is before the first'})
+  return {
+    since: isLastHour ? '-1h' : start && start.toISOString(), until: end && end < now ? end.toISOString() : when,
+    by: actor, namespaces: namespaces.split(/[\s,]+/).filter(Boolean).join(),
+  }
+}
+
+/** Lists up to limit revisions, newest first. A large one includes only a few of its events. */
+async function listChanges(ns, query, limit, options) {
+  const events = []
   let cursor = '', changes
   do {
-    const response = await get('/audit' + (ns && '/' + ns), {...query, cursor}, {signal}).catch(ifMissing(null))
+    const response = await get(auditPath(ns), {limit: 400, each: maxInline, ...query, cursor}, options)
+      .catch(ifMissing(null))
     events.push(...response?.body.items ?? [])
     cursor = response?.body.pagination.nextCursor
     changes = groupByRevision(events)
   } while (cursor && changes.length <= limit)
   addOldTypes(events)
   return {changes: changes.slice(0, limit), hasOlder: changes.length > limit}
+}
+
+/** Like listChanges, but it reads no namespace that is only in older revisions. */
+async function loadChanges(ns, query, limit, signal) {
+  if (ns) return listChanges(ns, query, limit, {signal})
+  const {changes, hasOlder} = await listChanges('', {...query, 'omit-values': true}, limit, {signal})
+  if (!changes.length) return {changes, hasOlder}
+  const range = {since: changes.at(-1).revision - 1, until: changes[0].revision}
+  return {...await listChanges('', {...query, ...range}, limit, {signal, quiet: true}), hasOlder}
+}
+
+/**
+ * Returns the changes, and those in their namespaces that a filter hides but that may have undone
+ * them. cache holds the latter by namespace.
+ */
+async function withLaterChanges(changes, cache, signal) {
+  const oldest = new Map(changes.filter(({namespace}) => namespace).map(change => [change.namespace, change.revision]))
+  const later = await Promise.all([...oldest].map(async ([ns, since]) => {
+    const known = cache.get(ns)?.since <= since ? cache.get(ns) : {since}
+    cache.set(ns, known)
+    return known.changes ??= (await listChanges(ns, {since, limit: 1000}, 2000, {signal, quiet: true})).changes
+  }))
+  const all = new Map([...later.flat(), ...changes].map(change => [change.revision, change]))
+  return [...all.values()].sort((a, b) => b.revision - a.revision)
 }
 
 const isComplete = change => change.events.length === eventCount(change)
@@ -76,75 +131,190 @@ async function isWhollyUndone({namespace, revision, undoneIn}) {
 
 const loadEvents = (ns, revision) => getAll('/audit/' + ns, {since: revision - 1, until: revision})
 
+const reencrypts = event => isConfigEvent(event) && isReencryption(event.oldValue, event.newValue)
+const onlyShares = event => reencrypts(event) || changesRecipients(event)
+
+/**
+ * Groups changes into rows. Consecutive ones with one actor and comment share a row if they only
+ * re-encrypt secrets and change recipients. cache holds the events of large changes by revision.
+ */
+async function foldReencryptions(changes, cache) {
+  // A large change may hide an edit among the events that are not loaded.
+  const events = await Promise.all(changes.map(async change =>
+    isComplete(change) || !change.events.every(onlyShares) ? change.events
+      : cache[change.revision] ??= await loadEvents(change.namespace, change.revision)))
+  const runs = []
+  for (const [i, change] of changes.entries()) {
+    const run = runs.at(-1), isFoldable = events[i].every(onlyShares)
+    const continues = isFoldable && run?.isFoldable && run.changes[0].actor === change.actor &&
+      run.changes[0].comment === change.comment
+    if (!continues) runs.push({changes: [], events: [], isFoldable})
+    runs.at(-1).changes.push(change)
+    runs.at(-1).events.push(...events[i])
+  }
+  return runs.flatMap(run => run.changes.length > 1 && run.events.some(reencrypts) ? run
+    : run.changes.map(change => ({changes: [change], events: change.events})))
+}
+
+/**
+ * Creates the controls that edit filters.
+ * @param {import('./state.js').Route} route
+ * @param {Filters} filters
+ */
+function filterControls({ns, when}, filters, onChange) {
+  const draw = () => {
+    lastHour.ariaPressed = String(filters.isLastHour)
+    from.value = filters.from
+    to.value = filters.to
+  }
+  const lastHour = button('Last hour', () => {
+    Object.assign(filters, {isLastHour: !filters.isLastHour, from: '', to: ''})
+    draw()
+    return onChange()
+  })
+  const text = (name, label) => {
+    const input = filterField(label, () => {
+      filters[name] = input.value.trim()
+      return onChange()
+    })
+    // The text outlasts the view, which could not load if it overflowed the URL.
+    return Object.assign(input, {value: filters[name], maxLength: 500})
+  }
+  const day = (name, label) => h('input', {
+    type: 'date', min: '2000-01-01', max: '9998-12-31', 'aria-label': label,
+    oninput({target}) {
+      Object.assign(filters, {[name]: target.validity.valid ? target.value : '', isLastHour: false})
+      lastHour.ariaPressed = 'false'
+      return onChange()
+    },
+  })
+  const from = day('from', 'From'), to = day('to', 'To')
+  draw()
+  return [
+    text('actor', 'Filter by actor'), !ns && text('namespaces', 'Namespaces, such as *-prod'),
+    !when && [h('label.inline', 'From', from), h('label.inline', 'To', to)], lastHour,
+  ]
+}
+
+/** Downloads every event that matches a query, as "confman log -json" prints them. */
+async function download(ns, query) {
+  const events = await getAll(auditPath(ns), query, {}).catch(ifMissing([]))
+  downloadFile(`${ns || 'confman'}-history.jsonl`, events.map(event => JSON.stringify(event) + '\n'))
+}
+
 /** @type {import('./router.js').View} */
 export async function historyView(route, signal) {
   const {ns} = route, ref = refOf(route)
   if (ns && !canRead(ns)) return noAccess(ns)
-  if (!preferences.has(ref)) preferences.set(ref, {limit: pageSize, isLastHour: false, actor: ''})
-  const options = preferences.get(ref), list = h('div'), empty = h('div')
-  let changes = [], redactions = 0 // a redaction invalidates the values of expanded changes
+  if (!preferences.has(ref)) {
+    preferences.set(ref, {limit: pageSize, isLastHour: false, actor: '', namespaces: '', from: '', to: ''})
+  }
+  const filters = preferences.get(ref), list = h('div'), empty = h('div', {role: 'status'})
+  const verdicts = {}, largeChanges = {}, laterChanges = new Map(), openFolds = new Set()
+  let rows = [], nameOf
+  let redactions = 0 // a redaction invalidates the values of expanded changes
 
-  const older = button('Load older changes', () => { options.limit += pageSize; return reload() }, {kind: 'quiet more'})
-  const lastHour = button('Last hour', () => {
-    options.isLastHour = !options.isLastHour
-    lastHour.ariaPressed = String(options.isLastHour)
-    return reload()
-  }, {'aria-pressed': String(options.isLastHour)})
-
-  const actor = filterField('Filter by actor', () => {
-    options.actor = actor.value.trim()
-    return reload()
-  })
-  actor.value = options.actor
-  actor.maxLength = 500 // the text outlasts the view, which could not load if it overflowed the URL
-  const verdicts = {} // of isWhollyUndone
-
+  const older = button('Load older changes', () => { filters.limit += pageSize; return reload() }, {kind: 'quiet more'})
   const revertOf = change => !change.isSuperseded && state.reverts.find(({revision}) => revision === change.revision)
-  const signatureOf = change => JSON.stringify([
+  const signatureOf = change => [
     change.revision, change.undoneIn, !!revertOf(change), redactions,
     change.events.map(event => [event.redacted, event.oldType]),
-  ])
-  const draw = () => renderList(list, changes, signatureOf, change => changeItem(change, revertOf(change), !ns))
+  ]
+  const item = change => changeItem(change, revertOf(change), !ns, nameOf)
+  const draw = () => renderList(list, rows, row => JSON.stringify(row.changes.map(signatureOf)),
+    row => row.changes.length > 1 ? foldItem(row, item, nameOf, openFolds) : item(row.changes[0]))
 
-  on('changes', events => { redactions += events.filter(isRedaction).length }, signal)
+  async function load() {
+    const wanted = {...filters}, query = queryOf(route, wanted)
+    const {changes, hasOlder} = await loadChanges(ns, query, wanted.limit, signal)
+    const hidesLater = query.by || query.until
+    await markUndone(hidesLater ? await withLaterChanges(changes, laterChanges, signal) : changes, verdicts)
+    const folded = await foldReencryptions(changes, largeChanges)
+    if (folded.some(row => row.events.some(changesRecipients))) nameOf = await loadNames(signal)
+    const period = wanted.isLastHour ? 'the last hour' : wanted.from || wanted.to ? 'that period' : 'the audit log'
+    show(folded, hasOlder, !changes.length && emptyState('clock', 'No changes ' +
+      `${query.namespaces && `to ${query.namespaces} `}${wanted.actor && `by ${wanted.actor} `}in ${period}`))
+  }
+
+  function show(next, hasOlder, message) {
+    rows = next
+    older.hidden = !hasOlder
+    fill(empty, message)
+    draw()
+  }
+
+  function showBadFilter(error) { // keep the controls, so that the user can correct it
+    if (![400, 410].includes(error.status)) throw error
+    show([], false, emptyState('alert', 'Cannot list these changes', h('p', error.detail)))
+  }
+
+  on('changes', events => {
+    redactions += events.filter(isRedaction).length
+    for (const {namespace} of events) laterChanges.delete(namespace)
+  }, signal)
+  on('reset', () => laterChanges.clear(), signal)
   on('reverts', draw, signal)
   const travel = ns && !route.when && timeline(ns, null, signal)
-  const [reload] = await Promise.all([loadLive(signal, event => !ns || event.namespace === ns, async () => {
-    const wanted = {...options}, result = await loadChanges(route, wanted, signal)
-    if (!wanted.actor) await markUndone(result.changes, verdicts) // which needs everyone's changes
-    changes = result.changes
-    older.hidden = !result.hasOlder
-    fill(empty, !changes.length && emptyState('clock',
-      `No changes ${wanted.actor && `by ${wanted.actor} `}in the ${wanted.isLastHour ? 'last hour' : 'audit log'}`))
-    draw()
-  }), travel?.ready])
+  const [reload] = await Promise.all([
+    loadLive(signal, event => !ns || event.namespace === ns, () => load().catch(showBadFilter)), travel?.ready,
+  ])
 
   const header = ns ? h('div', namespaceHeader(route))
     : pageHeader({title: 'History', description: 'Every change, newest first.'})
-  const toolbar = h('div.toolbar', ns && h('h2.grow.wide-only', 'Changes'), actor, lastHour)
+  const toolbar = h('div.toolbar.history-filters', filterControls(route, filters, reload), h('span.grow'),
+    button('Download', async () => download(ns, queryOf(route, filters)),
+      {'aria-label': 'Download as JSON lines', title: 'All matching changes with their values, as JSON lines'}))
   return {
     title: ['History', ref].filter(Boolean).join(' of '),
     content: [header, travel?.element, toolbar, h('div.card', list, empty, older)],
   }
 }
 
-const eventRow = event => isConfigEvent(event)
-  ? h('div.diff-row', h('a.key', {href: href(event.namespace, event.key)}, keyName(event.key)), eventDiff(event))
-  : h('p', eventDiff(event))
+function eventRow(event, nameOf) {
+  const {action, namespace, key} = event
+  if (!isConfigEvent(event)) return [h('p', eventDiff(event)), action.startsWith('key.') && policyDiff(event)]
+  return h('div.diff-row', h('a.key', {href: href(namespace, key)}, settingName(namespace, key)),
+    eventDiff(event, nameOf))
+}
+
+/** Renders a run of re-encryptions as one row. open holds the first revisions of expanded rows. */
+function foldItem({changes, events}, renderChange, nameOf, open) {
+  const [{actor, comment, timestamp, revision: last}] = changes, first = changes.at(-1).revision
+  const secrets = events.filter(reencrypts), namespaces = new Set(secrets.map(({namespace}) => namespace))
+  const lists = events.filter(changesRecipients).map(event => recipientChanges(event, nameOf))
+  const details = h('div.folded')
+  const draw = () => {
+    expand.ariaExpanded = String(open.has(first))
+    fill(details, open.has(first) && changes.map(renderChange))
+  }
+  const expand = button(count(changes.length, 'revision'), () => { if (!open.delete(first)) open.add(first); draw() }, {
+    kind: 'small quiet expander', icon: 'chevron', 'data-row': true,
+    'aria-label': `${count(changes.length, 'revision')}, ${first} to ${last}`,
+  })
+  draw()
+  return h('article.change.fold', h('span.revision', '@' + last),
+    h('div.change-body',
+      h('p.change-summary', h('b', actor), comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
+      h('p', `Re-encrypted ${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')} (unverified)`,
+        lists.length > 0 && [': ', recipientsDiff(lists)]),
+      expand),
+    details)
+}
 
 /** Renders one revision. */
-function changeItem(change, revert, showsNamespace) {
+function changeItem(change, revert, showsNamespace, nameOf) {
   const {revision, namespace, actor, comment, timestamp, events, undoneIn} = change
   const size = eventCount(change), label = `revision ${revision} of ${namespace}`
   // An SSO login updates the user's own API key. Its comment already describes that event.
   const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
-  const details = h('div.change-details', size <= maxInline && !isLogin && events.map(eventRow))
+  const rowOf = event => eventRow(event, nameOf)
+  const details = h('div.change-details', size <= maxInline && !isLogin && events.map(rowOf))
 
   const expand = size > maxInline && button(count(size, 'setting'), async () => {
     const isOpening = expand.ariaExpanded === 'false'
     const all = isOpening ? await loadEvents(namespace, revision) : []
     expand.ariaExpanded = String(isOpening)
-    fill(details, groupByRevision(all)[0]?.events.slice(0, maxExpanded).map(eventRow),
+    fill(details, groupByRevision(all)[0]?.events.slice(0, maxExpanded).map(rowOf),
       all.length > maxExpanded &&
         h('p.muted', `Showing the first ${number(maxExpanded)} of ${count(size, 'setting')}.`))
   }, {
@@ -152,7 +322,8 @@ function changeItem(change, revert, showsNamespace) {
     'aria-label': `${count(size, 'setting')} in ${label}`,
   })
 
-  const canUndo = !undoneIn && !revert && canWrite(namespace) &&
+  const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
+  const canUndo = !undoneIn && !revert && !addsRule && canWrite(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
   link.toggleAttribute('data-row', !canUndo) // where the keyboard stops in this row

@@ -1,8 +1,10 @@
 // The list of services.
 
 import {followLink, failureBadge} from './tables.js'
+import {watchSecrets, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
-import {button, linkButton, codeBlock, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
+import {button, linkButton, codeBlock, emptyState, filterField, icon, matcher, pagedTable,
+  pageHeader} from './components.js'
 import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand} from './format.js'
@@ -25,7 +27,11 @@ export async function homeView(route, signal) {
       button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'}),
     ],
   })
-  const list = h('div.page', h('div.toolbar', filter, total), table.element, system)
+  const attention = h('span', {id: 'attention', role: 'status'})
+  const list = h('div.page', h('div.toolbar', filter, total, h('span.grow'), attention), table.element, system)
+  watchSecrets(signal, ({length}) => patch(attention, length > 0 &&
+    h('a.button.danger', {href: viewHref('secrets')}, icon('lock'),
+      count(length, 'secret needs attention', 'secrets need attention')))).catch(ignoreOutage)
 
   function draw() {
     const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)
@@ -45,7 +51,7 @@ export async function homeView(route, signal) {
 }
 
 const signatureOf = service =>
-  JSON.stringify([service, service.members.map(({path}) => state.failures.get(path)?.length)])
+  JSON.stringify([service, service.members.map(({path}) => state.failedInstances.get(path)?.length)])
 
 function chip(namespace) {
   const {path, environment} = namespace, keys = settingCount(namespace), size = count(keys, 'setting')

@@ -28,12 +28,21 @@ async function readFile(file) {
   }
 }
 
+/** Tells YAML and TOML from .env by the lines that are not indented. */
+function formatOfLines(text) {
+  const lines = text.split(/\r?\n/).filter(line => /^[^\s#]/.test(line))
+  const isTable = line => /^\[\[?[\w."-]+\]\]?\s*(#.*)?$/.test(line)
+  if (isTable(lines[0]) || /^[\w.-]+ = /.test(lines[0]) && lines.some(isTable)) return 'toml'
+  if (lines.some(line => /^(export )?[^\s=]+\s*=/.test(line))) return 'env'
+  return lines.some(line => /^(---|("[^"]*"|'[^']*'|[^\s=]+):)(\s|$)/.test(line)) ? 'yaml' : 'env'
+}
+
 /** Guesses the format of a text, with the help of its file name if there is one. */
 function detectFormat(text, fileName = '') {
   const named = Object.keys(formats).findLast(format => formats[format].extension?.test(fileName))
   if (named && named !== 'json') return named
   if (/^\s*\[\s*\{/.test(text)) return 'flat' // a Consul export
-  if (!/^\s*\{/.test(text)) return named ?? 'env'
+  if (!/^\s*\{/.test(text)) return named ?? formatOfLines(text)
   try {
     return Object.keys(JSON.parse(text)).some(key => key.includes('/')) ? 'flat' : 'json'
   } catch {

@@ -1,13 +1,13 @@
 // The table of one namespace, now or at a past revision.
 
-import {valuePreview, unsavedBadge, followLink, failureNotices, trackOpenSetting, noAccess, namespaceHeader,
+import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader,
   compareHref} from './tables.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
   pagedTable} from './components.js'
 import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, viewHref, refOf} from './state.js'
-import {isSealed, affectsRecipients, recipientsKey} from './services.js'
+import {isSealed, affectsRecipients, sharingRuleOf, namesNamespace, recipientsKey} from './services.js'
 import {ago, breakable, count, isBooleanText, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
@@ -50,6 +50,7 @@ export async function namespaceView(route, signal) {
   const {ns, when} = route
   if (!canRead(ns)) return noAccess(ns)
   const {mayBePassword} = when && await import('./password.js') // to mask past values
+  const {sharingRulesSection} = ns === namesNamespace && await import('./sharing.js')
   const list = await EntryList.open(refOf(route), signal, () => draw())
   if (when && !/^\d+$/.test(when)) { // pin the view to the revision that the time resolved to
     route.when = String(list.revision)
@@ -62,7 +63,7 @@ export async function namespaceView(route, signal) {
   let shownKeys = [], changedSince = new Set(), recipients = null
   const filter = filterField('Filter by key or value', () => draw())
   const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span')
-  const selection = h('div'), header = h('div'), banner = h('div')
+  const selection = h('div'), header = h('div'), banner = h('div'), sharingRules = h('section.stack', {id: 'rules'})
   const selectAll = checkbox('Select all', false, ({target}) => select(shownKeys, target.checked))
   const table = pagedTable({
     kind: 'settings', label: 'Settings',
@@ -85,7 +86,7 @@ export async function namespaceView(route, signal) {
   const markOpen = trackOpenSetting(table.element, signal)
 
   const readersOf = entry =>
-    isSealed(entry?.value) && recipients && (recipients.of(entry.value) ?? (when ? [] : recipients.names)).join(', ')
+    isSealed(entry?.value) && recipients && (recipients.of(entry) ?? []).join(', ')
 
   function folderRow({path, label, size, isCollapsed}) {
     const onclick = () => {
@@ -125,7 +126,8 @@ export async function namespaceView(route, signal) {
   function drawSelection(keys) {
     for (const key of selected) if (!list.entries.has(key)) selected.delete(key)
     setChecked(selectAll, selected.size > 0 && shownKeys.every(key => selected.has(key) || !list.entries.has(key)))
-    const isEverything = list.isComplete && selected.size >= keys.length // too many keys would not fit in a URL
+    // Too many keys would not fit in a URL.
+    const isEverything = list.isComplete && selected.size >= keys.length && !sharingRulesSection
     const clear = () => select([...selected], false)
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button('Copy to…', () => copyToNamespace(ns, isEverything ? null : [...selected].sort())),
@@ -136,7 +138,9 @@ export async function namespaceView(route, signal) {
 
   function draw() {
     const added = isEditable ? listDrafts(ns).map(({key}) => key).filter(key => !list.entries.has(key)) : []
-    const keys = (added.length ? [...list.keys, ...added].sort() : list.keys).filter(key => key !== recipientsKey)
+    const keys = (added.length ? [...list.keys, ...added].sort() : list.keys)
+      .filter(key => key !== recipientsKey && !sharingRuleOf(ns, key))
+    if (sharingRulesSection) patch(sharingRules, sharingRulesSection([...list.entries.values()], !when))
     const matches = matcher(filter), isFiltered = !!filter.value.trim()
     const searchable = entry => !entry || isSealed(entry.value) ? '' : entry.value
     shownKeys = isFiltered ? keys.filter(key => matches(searchable(list.entries.get(key)), key)) : keys
@@ -184,7 +188,7 @@ export async function namespaceView(route, signal) {
   loadLive(signal, event => affectsRecipients(ns, event), async () => {
     recipients = await loadRecipients(ns, signal)
     draw()
-  }).catch(ignoreOutage)
+  }, 1000).catch(ignoreOutage)
 
   const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
   on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
@@ -193,8 +197,8 @@ export async function namespaceView(route, signal) {
   draw()
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)
   return {
-    title: ref, content: [header, !when && failureNotices([ns], signal), banner, timelineBox, toolbar, table.element],
-    selection,
+    title: ref, selection,
+    content: [header, banner, timelineBox, sharingRules, toolbar, table.element],
   }
 }
 

@@ -1,9 +1,8 @@
-import {quiet, configPath, send} from './api.js'
-import {revisionLink, toast} from './components.js'
-import {tally, isAwaited} from './rollout.js'
-import {state, emit} from './state.js'
-import {count} from './format.js'
-import {sleep} from './dom.js'
+// The instances that use a namespace, and how a change will affect them.
+
+import {isAwaited} from './rollout.js'
+import {quiet, send, ifMissing} from './api.js'
+import {state} from './state.js'
 
 /**
  * Returns the instances that use a namespace (items) and the nodes whose instances could not be
@@ -14,17 +13,35 @@ export async function loadPrograms(ns) {
   return (await send({path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}, quiet)).body
 }
 
+/** Returns the leader's verdicts on the groups of -rolling instances. An older node has none. */
+export const loadRollouts = async query =>
+  (await send({path: '/rollouts', query}, quiet).catch(ifMissing(null)))?.body ?? {known: true, items: []}
+
+export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.startsWith(group.idPrefix)
+export const layerOf = (group, ns) => group.layers.find(({namespace}) => namespace === ns)
+
+/**
+ * Like loadPrograms, but the result also has the leader's groups, and the instances outside them
+ * (others). With a revision, each group has its outcome.
+ */
+export async function loadInstances(ns, revision) {
+  if (!state.namespaces.has(ns)) return {items: [], groups: [], others: []}
+  const [list, {items: groups, known, replacedIn}] =
+    await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])
+  return {...list, groups, known, replacedIn, others: list.items.filter(item => !groups.some(isMemberOf(item)))}
+}
+
 const restarts = ({state}) => state !== 'next-start' // jobs and shells do not
 
 /** Lists instances by name. Those on one host share a name. */
-function listNames(programs) {
+export function listNames(programs) {
   const names = Map.groupBy(programs, ({name}) => name), limit = 10
   const shown = [...names].slice(0, limit).map(([name, {length}]) => name + (length > 1 ? ` (${length})` : ''))
   return shown.join(', ') + (names.size > limit ? ` and ${names.size - limit} more` : '')
 }
 
 /** Describes how a change will affect running applications, or returns ''. */
-export function describeImpact({items, unreadNodes}) {
+export function describeImpact({items, unreadNodes = null}) {
   const now = items.filter(restarts), later = items.filter(program => !restarts(program))
   return [
     now.length && `Will restart: ${listNames(now)}.`,
@@ -33,83 +50,9 @@ export function describeImpact({items, unreadNodes}) {
   ].filter(Boolean).join(' ')
 }
 
-let newest // the revision that the toast refers to
+/** Reports whether the leader rolls back a change to ns that a group rejects. */
+export const isRolledBackByLeader = (group, ns) => layerOf(group, ns).rollsBack
 
-// An instance disappears briefly when it fails over to another node or its process manager
-// restarts it.
-const gracePeriod = 5000
-
-/**
- * Reports rollout progress until every instance runs the revision, one fails, or the rest are
- * gone. before is their state before the save. A temporary change is undone immediately if it takes
- * down a previously healthy instance.
- */
-export async function trackRollout(ns, revision, before, isTemporary) {
-  if (!before.some(isAwaited)) return
-  newest = revision
-  const report = text => newest === revision && toast('Saved as ', revisionLink(ns, revision), '. ', text)
-  let reported, wasGone = 0, graceStart = Date.now()
-  for (const start = Date.now(); Date.now() - start < 600e3; await sleep(Date.now() - start < 60e3 ? 1000 : 5000)) {
-    if (newest !== revision && !isTemporary) return
-    const list = await loadPrograms(ns).catch(() => null)
-    if (!list) { // the node may be restarting
-      graceStart = Date.now()
-      continue
-    }
-    const {running, failed, gone, deferred, total, isInProgress, isHarmful} = tally(list, before, revision)
-    const progress = [
-      total > 0 && `${running.length} of ${count(total, 'instance')} updated`,
-      deferred.length > 0 && `Applies on next start: ${listNames(deferred)}`,
-    ].filter(Boolean).join('. ')
-    if (progress !== reported) report(progress)
-    reported = progress
-
-    if (gone.length > wasGone || list.unreadNodes?.length) graceStart = Date.now()
-    wasGone = gone.length
-    const mayReturn = gone.length && Date.now() - graceStart < gracePeriod
-    if (!failed.length && (isInProgress || mayReturn)) continue
-    if (failed.length || isHarmful) {
-      return reportFailure({ns, revision, reason: describeFailure(failed, gone), aftermath: describeAftermath(failed)},
-        isTemporary && isHarmful)
-    }
-    if (gone.length) report(`${progress}. Gone: ${listNames(gone)}`)
-    return
-  }
-}
-
-// The description starts with the API keys that sent the reports, because any reader can send one
-// and the text may become an audit comment.
-function describeFailure(failed, gone) {
-  const actors = [...new Set((failed.length ? failed : gone).map(({actor}) => actor))].sort()
-  const failures = [...Map.groupBy(failed, ({reason}) => reason)]
-    .map(([reason, programs]) => `${listNames(programs)} failed${reason && ': ' + reason}`)
-  return `reported by API key ${actors.join(', ')}: ${failures.join(', ') || `${listNames(gone)} disappeared`}`
-}
-
-const reasonExited = 'exited with status 0' // as in run_supervisor.go
-
-/**
- * Describes the state that a failure leaves instances in, or returns '' if they only disappeared.
- */
-function describeAftermath(failed) {
-  if (failed.some(({reason}) => reason === reasonExited)) {
-    return 'An application that exits with status 0 is not restarted.'
-  }
-  return failed.length ? 'The failed instances keep their previous settings.' : ''
-}
-
-async function reportFailure(failure, shouldUndo) {
-  const {ns, revision, reason} = failure
-  try {
-    if (shouldUndo) {
-      const query = {undo: revision, comment: `Undone automatically: ${reason}`.slice(0, 500)}
-      const {body} = await send({method: 'PUT', path: configPath(ns), query}, quiet)
-      if (body.changed) failure.undoneIn = body.revision
-      else failure.undoError = body.notes?.join('; ') || 'the settings have been modified since'
-    }
-  } catch ({detail}) {
-    failure.undoError = detail
-  }
-  state.failedRollout = failure
-  emit('status')
-}
+/** Reports whether some instances take part in a rollout, but cannot have it rolled back. */
+export const lacksRollback = ({groups, others}, ns) =>
+  others.some(isAwaited) || groups.some(group => !isRolledBackByLeader(group, ns))

@@ -4,6 +4,7 @@
 import {valuePreview} from './tables.js'
 import {textControl, isPlainEnter} from './editor.js'
 import {reviewDrafts, showRejection, suggestComment} from './drafts.js'
+import {failuresIn} from './failures.js'
 import {describeSecret, secretVariables, copyCommand} from './secrets.js'
 import {typeError} from './rules.js'
 import {getEntries} from './api.js'
@@ -145,10 +146,9 @@ export async function promote(from, to, keys, onDrafted) {
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
-  const failed = state.failures.get(from)
   const notes = [
-    failed && callout('danger', `${count(failed.length, 'instance')} failed in `, mono(from),
-      ', possibly because of these values.'),
+    failuresIn(from).length > 0 &&
+      callout('danger', 'A rollout failed in ', mono(from), ', possibly because of these values.'),
     keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
       keys.filter(key => getDraft(from, key))),
     keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),

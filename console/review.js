@@ -1,7 +1,9 @@
 // Every write is reviewed in a dialog before it is sent.
 
-import {loadPrograms, describeImpact, trackRollout} from './programs.js'
-import {rowsNeedingEncryption, copyCommandHelp, notesOf} from './secrets.js'
+import {trackRollout} from './progress.js'
+import {pollFailures, failuresIn, describeFailure} from './failures.js'
+import {loadInstances, describeImpact, isRolledBackByLeader, lacksRollback} from './programs.js'
+import {rowsNeedingEncryption, copyCommandHelp, notesOf, settingName, lastRuleHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
@@ -10,8 +12,8 @@ import {button, callout, field, revisionLink, openDialog, closeDialog, cancelBut
   toast} from './components.js'
 import {state, on, watchUser} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
-import {ago, count, keyName, mono} from './format.js'
-import {$, h, fill, sleep} from './dom.js'
+import {ago, count, mono} from './format.js'
+import {$, h, fill, patch, sleep} from './dom.js'
 
 /**
  * @typedef {{value: string, type: string, revision?: number, isSummary?: boolean}} Side
@@ -23,11 +25,13 @@ import {$, h, fill, sleep} from './dom.js'
  * @property {import('./api.js').Request} request  what Save sends
  * @property {Row[]} [rows]
  * @property {any} [notes]             content above the diff
+ * @property {any} [refusal]           explains why the change cannot be saved here
  * @property {string} [verb]           the label of the Save button
  * @property {boolean} [isDestructive]
  * @property {boolean} [isWide]        by default, if there are rows
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
- * @property {{comment?: string, duration?: string}} [input]  the form's content, updated as the user types
+ * @property {boolean} [isRecovery]    whether it restores the last good settings
+ * @property {{comment?: string, duration?: string, isGuarded?: boolean}} [input]  the form's content, kept current
  * @property {string} [idPrefix]       of the correlation ID
  * @property {Function} [onBack]      returns to the form that the review replaced
  * @property {Function} [onCommit]     called as soon as the write is known to have succeeded
@@ -42,20 +46,56 @@ const exposesSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(t
 const secretWarning = ({key}) => [mono(key), ' is a secret and must be replaced individually.']
 
 /** Renders the first rows, and a button that shows the next ones. */
-function diffRows(rows) {
+function diffRows(ns, rows) {
   const rest = rows.slice(maxRows)
   const showMore = () => {
     more.parentElement.focus({preventScroll: true})
-    more.replaceWith(...diffRows(rest))
+    more.replaceWith(...diffRows(ns, rest))
   }
   const more = h('p.diff-row', button(`Show more (${count(rest.length, 'setting')} left)`, showMore, {kind: 'small'}))
   const shown = rows.slice(0, maxRows)
-    .map(({key, from, to}) => h('div.diff-row', h('span.key', keyName(key)), maskedDiff(key, from, to)))
+    .map(({key, from, to}) => h('div.diff-row', h('span.key', settingName(ns, key)), maskedDiff(key, from, to)))
   return rest.length ? [...shown, more] : shown
 }
 
-let updateSaveButton = () => {}
-on('status', () => updateSaveButton())
+/**
+ * Creates the part of a review that describes what happens to running applications. finish returns
+ * what trackRollout needs to know from before the save.
+ * @param {Plan} plan
+ */
+function rolloutSection({ns, rows = [], isRecovery}, input) {
+  const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
+  const guard = h('input', {
+    type: 'checkbox', checked: input.isGuarded ?? true, onchange() { input.isGuarded = guard.checked },
+  })
+  const offer = h('div', {hidden: true}, h('label.inline', guard, 'Roll back if it fails'),
+    h('p.hint', 'Keep this tab open until the rollout is complete. Instances that run with ', mono('-rolling'),
+      ' and an API key with the role app need no tab.'))
+  const none = {items: [], groups: [], others: []}
+  const loaded = rows.length ? loadInstances(ns).catch(() => none) : Promise.resolve(none)
+  let before = none
+
+  function draw() {
+    const standing = rows.length ? failuresIn(ns) : []
+    patch(failures, !isRecovery && standing.map(describeFailure).map(({tone, text, actions}) =>
+      callout(tone, h('p', text), h('div.row', actions))))
+    const automatic = before.groups.filter(group => isRolledBackByLeader(group, ns)).map(({command}) => command)
+    patch(impact, h('p.hint', describeImpact(before)), automatic.length > 0 && !isRecovery &&
+      h('p.hint', `This change is rolled back automatically if ${[...new Set(automatic)].join(' or ')} fails.`))
+    // While a failure stands, another one would say nothing about this change.
+    offer.hidden = standing.length > 0 || !!isRecovery || !lacksRollback(before, ns)
+  }
+  loaded.then(result => { before = result; draw() })
+  draw()
+  if (rows.length) pollFailures()
+  return {
+    failures, impact: [impact, offer], draw,
+    finish: async () => ({before: await loaded, isGuarded: !offer.hidden && guard.checked}),
+  }
+}
+
+let updateReview = () => {}
+on('status failures', () => updateReview())
 
 /** Shows a diff, asks for a comment and sends the request. @param {Plan} plan */
 export function review(plan) {
@@ -73,31 +113,36 @@ export function review(plan) {
   const duration = durationPicker(input.duration, remember)
   const save = submitButton(isProduction(ns) ? `${verb} in production` : verb,
     {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
-  const impact = h('p.hint', {id: 'impact', role: 'status'})
-  const programs = loadPrograms(rows.length ? ns : '').catch(() => ({items: []}))
-  programs.then(list => fill(impact, describeImpact(list)))
+  const rollout = rolloutSection(plan, input)
 
   const exposed = rows.find(exposesSecret)
   const encryptsPlaintext = rows.some(({from, to}) => from && to?.isSummary && !isSealed(from.value))
   let isSaving = false
-  const update = () => { save.disabled = isSaving || !!exposed || state.health.status === 'not-ready' }
-  updateSaveButton = update
+  const update = () => {
+    save.disabled = isSaving || !!exposed || !!plan.refusal || state.health.status === 'not-ready'
+  }
+  updateReview = () => {
+    update()
+    if (!isSaving) rollout.draw()
+  }
   update()
 
   const form = openDialog({
     title: plan.title, ns, isWide: plan.isWide ?? rows.length > 0, onSubmit: submit,
     actions: [cancelButton(), plan.onBack && button('Back', plan.onBack), save],
     body: [
+      rollout.failures,
       plan.notes,
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
+      plan.refusal,
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
       encryptsPlaintext &&
         callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
       rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
-        diffRows(rows.toSorted(recipientsLast))),
+        diffRows(ns, rows.toSorted(recipientsLast))),
       field('Comment', comment),
       rows.length > 0 && !plan.isPermanent && duration.element,
-      impact,
+      rollout.impact,
     ],
   })
   form.onkeydown = event => { // holding down the key that opened the review must not confirm it
@@ -133,7 +178,7 @@ export function review(plan) {
     await catchUp(revision ?? 0)
     if (isOpen()) closeDialog()
     toast(revision && ns ? ['Saved as ', revisionLink(ns, revision)] : 'Saved')
-    if (revision && ns) programs.then(({items}) => trackRollout(ns, revision, items, !!sent.query.revert))
+    if (revision && ns) rollout.finish().then(known => trackRollout({ns, revision, rows, ...known}))
     await plan.onSaved?.(body, sent)
   }
 }
@@ -203,7 +248,7 @@ export async function reviewBatch(ns, plan, previous = null) {
   const signature = JSON.stringify(rows.map(({key, from, to}) => [key, from?.revision, to?.value, to?.type]))
   const isAsReviewed = signature === previous?.signature
   review({
-    isDestructive: rows.some(({to}) => !to), ...plan, ns, rows, request: preview.request,
+    isDestructive: rows.some(({to}) => !to), ...plan, ns, rows, request: preview.request, refusal: preview.refusal,
     notes: [previous && retryNote(isAsReviewed, previous.wasRetried), notes, h('p.muted', summarize(rows))],
     onConflict: () => reviewBatch(ns, plan, {signature, wasRetried: isAsReviewed}),
   })
@@ -225,14 +270,17 @@ async function previewBatch(ns, planned) {
   const forCLI = isCopy ? await rowsNeedingEncryption(ns, body.items) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
   const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI]))
-  const warnings = notesOf(body).filter(note => !forCLI.length || note !== findNote(body, 'secrets-copied')?.text)
+  const lastRule = findNote(body, 'last-rule-removed')
+  const aboutAccess = ['access-gained', 'access-lost', 'unlabelled'].map(code => findNote(body, code))
+  const moot = [lastRule, ...isCopy ? aboutAccess : []] // a copy leaves secrets to the CLI
+  const warnings = notesOf(body).filter(note => !moot.some(other => other?.text === note))
   const notes = [
     warnings.map(serverWarning),
     await explainSkipped(ns, body.left ?? []),
     exposed.map(row => callout('warning', 'Skipped: ', secretWarning(row))),
     forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
   ]
-  return {request, rows, notes, hasLeft: body.left?.length > 0}
+  return {request, rows, notes, hasLeft: body.left?.length > 0, refusal: lastRule && lastRuleHelp(lastRule.keys)}
 }
 
 /** Makes the request of a copy or a restore leave out some rows, and returns the others. */

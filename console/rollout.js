@@ -1,5 +1,5 @@
-// The rules for tallying a rollout. They are those of newRollout in cli_rollout.go, and
-// testdata/rollouts.json tests both.
+// The rules for tallying the instances that run without -rolling, which the leader does not judge.
+// They are those of newRollout in cli_rollout.go, and testdata/rollouts.json tests both.
 
 const isService = ({state}) => state !== 'next-start'
 const sameRun = a => b => a.id === b.id && a.actor === b.actor

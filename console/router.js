@@ -1,4 +1,4 @@
-import {linkButton, emptyState, closeDialog} from './components.js'
+import {button, linkButton, emptyState, closeDialog} from './components.js'
 import {state, emit, decode, href, viewHref, refOf} from './state.js'
 import {isProduction, isValidNamespace} from './services.js'
 import {$, h, fill} from './dom.js'
@@ -39,7 +39,7 @@ function parse(hash) {
     case 'choose': return route('namespace', args[0])
     case 'history': case 'import': case 'applications': case 'sharing': return route(view, args[0])
     case 'compare': return {...route(view, args[1] ?? args[0], [], args), when: ''}
-    case 'search': case 'cluster': case 'access': return route(view, '', [], args)
+    case 'search': case 'cluster': case 'access': case 'secrets': return route(view, '', [], args)
     default: return route('home')
   }
 }
@@ -123,7 +123,7 @@ async function load(view, route, signal) {
     if (error.status === undefined) throw error
     const back = route.hash === href(route.ns) ? href() : href(route.ns)
     const content = emptyState('alert', 'Could not load this page', h('p', {role: 'alert'}, error.detail),
-      linkButton('Back', back))
+      h('div.row', button('Try again', () => emit('reload'), {kind: 'primary'}), linkButton('Back', back)))
     return {title: 'Error', content, hasFailed: true}
   }
 }

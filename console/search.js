@@ -1,10 +1,11 @@
 // Searches the names, values and comments of all namespaces.
 
 import {valuePreview, followLink} from './tables.js'
+import {settingName} from './secrets.js'
 import {get} from './api.js'
 import {button, emptyState, pagedTable, pageHeader} from './components.js'
 import {state, href} from './state.js'
-import {isSealed, isProduction} from './services.js'
+import {isSealed, isProduction, sharingRuleOf} from './services.js'
 import {count, number} from './format.js'
 import {h, fill, sleep} from './dom.js'
 
@@ -28,7 +29,8 @@ function resultRow({namespace, key = '', value, comment}, words) {
       h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production', 'data-row': !key},
         h('span', highlight(namespace, words)))),
     h('td.key', key ? h('a', {href: href(namespace, key), 'data-row': true, 'aria-label': `${namespace}/${key}`},
-      highlight(key, words)) : h('span.muted', 'Namespace')),
+      sharingRuleOf(namespace, key) ? settingName(namespace, key) : highlight(key, words))
+      : h('span.muted', 'Namespace')),
     h('td.cell', key && h('div',
       !value || isSealed(value) ? valuePreview({value}) : h('span.value', highlight(excerpt(value, words), words))),
       (isInComment || !key) && h('p.hint', highlight(comment, words))))

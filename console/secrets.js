@@ -1,7 +1,8 @@
-import {get, getEntries, findNote} from './api.js'
+import {get, getAll, getEntries, findNote} from './api.js'
 import {callout, codeBlock} from './components.js'
-import {isSealed, readLabel, namesNamespace, variableName} from './services.js'
-import {count, describeInvisible, mono, shellWord} from './format.js'
+import {state} from './state.js'
+import {isSealed, sharingRuleOf, splitPublicKeys, namesNamespace, variableName} from './services.js'
+import {count, describeInvisible, keyName, mono, shellWord} from './format.js'
 import {h} from './dom.js'
 
 /**
@@ -20,55 +21,99 @@ export function describeSecret(text) {
 export const secretSummary = (text, type = 'string') =>
   ({value: text === undefined ? 'secret' : 'secret, ' + describeSecret(text), type, isSummary: true})
 
-const splitKeys = list => list?.split(/[\s,]+/).filter(Boolean) ?? []
-const fingerprintSize = 16
+/**
+ * Returns the name of each public key among entries of confman.names. The name in a rule takes
+ * precedence, and then the first.
+ */
+function ownersOf(book) {
+  const rules = book.map(({key, value}) => ({key: sharingRuleOf(namesNamespace, key)?.name, value}))
+  const people = [...rules, ...book].filter(({key}) => key && !/^(always$|you$|\.\.\.)/i.test(key))
+  return new Map(people.toReversed().flatMap(({key, value}) => splitPublicKeys(value).map(item => [item, key])))
+}
 
-async function fingerprint(publicKey) {
-  const digest = await crypto.subtle.digest('SHA-256', new TextEncoder().encode(publicKey))
-  return String.fromCharCode(...new Uint8Array(digest, 0, fingerprintSize))
+const abbreviate = publicKey => '…' + publicKey.slice(-8)
+
+/** Returns a function that names a public key, also by a name that has since been removed. */
+export async function loadNames(signal) {
+  const options = {signal, quiet: true}
+  const [book, log] = await Promise.all([
+    getEntries(namesNamespace, {}, options),
+    state.namespaces.has(namesNamespace) && get('/audit/' + namesNamespace, {limit: 1000}, options),
+  ])
+  const former = (log?.body?.items ?? []).map(({key, oldValue}) => ({key, value: oldValue}))
+  const owners = new Map([...ownersOf(former), ...ownersOf(book)])
+  return publicKey => owners.get(publicKey) ?? abbreviate(publicKey)
 }
 
 /**
- * Loads the current recipients of a namespace. In the result, names lists those who get new
- * secrets. of(secret) lists those in a secret's own label, or returns null if that cannot be read.
+ * @typedef {{pattern: string, name: string, publicKeys: string[]}} SharingRule
+ * @returns {SharingRule[]} the rules among entries of confman.names, with one for each recipient of *
+ */
+export function sharingRulesIn(book) {
+  const owners = ownersOf(book)
+  return book.flatMap(({key, value}) => {
+    const rule = sharingRuleOf(namesNamespace, key), publicKeys = splitPublicKeys(value)
+    if (!rule) return []
+    if (rule.name) return {...rule, publicKeys}
+    return [...Map.groupBy(publicKeys, item => owners.get(item) ?? item)]
+      .map(([name, publicKeys]) => ({...rule, name, publicKeys}))
+  })
+}
+
+/** @param {{pattern: string, name: string}} rule */
+export const unshareCommand = ({pattern, name}) => `confman unshare -always ${shellWord(pattern)} ${shellWord(name)}`
+
+/** Renders a key, or what it means if it stores a sharing rule. */
+export function settingName(ns, key) {
+  const rule = sharingRuleOf(ns, key)
+  return rule ? `Sharing rule: ${rule.name && rule.name + ' for '}${rule.pattern}` : keyName(key)
+}
+
+/** Explains why the web UI does not change sharing rules. */
+export const sharingRulesHelp = () => ['An admin of all namespaces changes sharing rules with ',
+  mono('confman share -always'), ' and ', mono('confman unshare -always'), ', which also re-encrypt the secrets.']
+
+/** Explains how to remove the last sharing rules of some namespaces, given their keys. */
+export const lastRuleHelp = keys => callout('danger',
+  h('p', 'Cannot save: this deletes the last sharing rule of a namespace. Its old list of recipients would apply ',
+    'again, and may include the one that you remove. Use the CLI, which also replaces that list.'),
+  codeBlock(keys.map(key => unshareCommand(sharingRuleOf(namesNamespace, key))).join('\n')))
+
+/**
+ * Loads the recipients of a namespace. In the result, names lists those who get new secrets.
+ * of(entry) lists those who can decrypt a current secret by its label. It returns null for any
+ * other.
  */
 export async function loadRecipients(ns, signal) {
   const options = {signal, quiet: true}
-  const [{body: {managed, recipients}}, book] = await Promise.all([
-    get(`/namespaces/${ns}/recipients`, {}, options),
-    getEntries(namesNamespace, {}, options), // a label may name former recipients
+  const [{body: {managed, recipients}}, secrets] = await Promise.all([
+    get(`/namespaces/${ns}/recipients`, {}, options), getAll('/secrets', {namespaces: ns, limit: 10000}, options),
   ])
-  const people = book.filter(({key}) => !/^(always$|you$|\.\.\.)/i.test(key)) // as in cli_recipients.go
-  const owners = new Map(people.toReversed()
-    .flatMap(({key, value}) => splitKeys(value).map(publicKey => [publicKey, key])))
-  for (const {publicKey, name} of recipients) if (name) owners.set(publicKey, name)
-  const nameOf = publicKey => owners.get(publicKey) ?? '…' + publicKey.slice(-8)
-  const listed = recipients.map(({publicKey}) => publicKey)
-
-  const known = crypto.subtle ? [...listed, ...book.flatMap(({value}) => splitKeys(value))] : [] // needs HTTPS
-  const fingerprints = await Promise.all(known.map(fingerprint))
-  const byFingerprint = new Map(known.map((key, i) => [fingerprints[i], nameOf(key)]))
+  const byKey = new Map(secrets.map(secret => [secret.key, secret]))
   return {
     isManaged: managed,
-    names: [...new Set(listed.map(nameOf))],
-    of(secret) {
-      const fingerprints = crypto.subtle && readLabel(secret)?.fingerprints
-      if (!fingerprints) return null
-      const names = fingerprints.map(value => byFingerprint.get(value)), unknown = names.filter(name => !name).length
+    names: [...new Set(recipients.map(({name, publicKey}) => name || abbreviate(publicKey)))],
+    of({key, revision}) {
+      const secret = byKey.get(key)
+      if (secret?.revision !== revision || !secret.access?.length) return null
+      const names = secret.access.filter(({canDecrypt}) => canDecrypt).map(item => item.name || item.abbreviation)
+      const unknown = names.filter(name => !name).length
       return [...new Set(names.filter(Boolean)), ...unknown ? [count(unknown, 'unknown key')] : []]
     },
   }
 }
 
 /**
- * Returns the notes of a dry run. The server's note about kept secrets names a flag of the CLI, so
- * it is reworded.
+ * Returns the notes of a dry run that the user needs. The server's note about kept secrets names a
+ * flag of the CLI, so it is reworded. That about unchanged ciphertexts is routine: other notes name
+ * who gains or loses access.
  */
 export function notesOf(result) {
   const {text, keys = []} = findNote(result, 'secrets-kept') ?? {}
   const names = keys.slice(0, 10).join(', ') + (keys.length > 10 ? ' and others' : '')
   const own = `kept the existing secrets ${names}; to replace one, enter its value and select it as a secret`
-  return (result.notes ?? []).map(note => note === text ? own : note)
+  return (result.notes ?? []).filter(note => note !== findNote(result, 'secrets-copied')?.text)
+    .map(note => note === text ? own : note)
 }
 
 export const lacksRecipients = ({code}) => code === 'no-recipients'
@@ -77,7 +122,9 @@ export const lacksRecipients = ({code}) => code === 'no-recipients'
 export const noRecipientsHelp = ns => callout('warning',
   h('p', 'This namespace has no recipients to encrypt secrets for. ',
     'An admin of all namespaces can add a sharing rule with this command.'),
-  codeBlock(`confman share -always ${ns} NAME age1...`))
+  codeBlock(`confman share -always ${ns} NAME age1...`),
+  h('p', mono('age1...'), ' is the public key that ', mono('confman -keygen age'),
+    ' prints, on the machine of the person or the host that will decrypt them.'))
 
 /**
  * Returns the rows of a copy from another namespace that must be encrypted for ns: secrets, and new

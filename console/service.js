@@ -1,6 +1,6 @@
 // The matrix of a service: one row per key, one column per environment.
 
-import {valuePreview, unsavedBadge, followLink, failureNotices, trackOpenSetting, environmentTabs} from './tables.js'
+import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs} from './tables.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
@@ -137,9 +137,8 @@ export async function serviceView({args: [service]}, signal) {
     ],
   })
   const hint = canPromote && h('span.muted.wide-only', 'Click a value to edit it. Select rows to promote them.')
-  const failures = failureNotices(columns.map(({ns}) => ns), signal)
   const toolbar = h('div.toolbar', filter, modes, h('span.grow'), hint)
-  return {title: service, content: [header, failures, notice, toolbar, table.element], selection: promotion.element}
+  return {title: service, content: [header, notice, toolbar, table.element], selection: promotion.element}
 }
 
 /** Creates the bar that promotes the selected keys from one environment to another. */

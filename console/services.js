@@ -8,6 +8,15 @@ export const rulesKey = 'RULES_FOR'
 /** Orders items by key so that the recipient list comes last and the rest stay as they are. */
 export const recipientsLast = (a, b) => Number(a.key === recipientsKey) - Number(b.key === recipientsKey)
 
+/** Returns the sharing rule that a key stores, or null. That for * has no name. See recipients.go. */
+export function sharingRuleOf(ns, key) {
+  if (ns !== namesNamespace) return null
+  const [, pattern, name] = /^\.\.\.rule\/([^/]*)\/?(.*)$/s.exec(key) ?? []
+  return key === 'always' ? {pattern: '*', name: ''} : pattern === undefined ? null : {pattern, name}
+}
+
+export const splitPublicKeys = list => list?.split(/[\s,]+/).filter(Boolean) ?? []
+
 /** Reports whether a value is an encrypted secret. */
 export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 
@@ -21,8 +30,8 @@ export function readLabel(value) {
   if (!isSealed(value)) return null
   try {
     const [header] = unarmor(value).split('\n--- ', 1)
-    const [, ns, type, rest, body] = /^-> confman-label (\S+) (\S+)(.*)\n((?:[\w+/]*\n)+)/m.exec(header + '\n')
-    return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1], fingerprints: atob(body).match(/.{16}/gs)}
+    const [, ns, type, rest] = /^-> confman-label (\S+) (\S+)(.*)$/m.exec(header)
+    return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1]}
   } catch {
     return null
   }
@@ -43,9 +52,8 @@ export function isReencryption(before, after) {
   return !!old?.setAt && old.setAt === now?.setAt && old.ns === now.ns
 }
 
-/** Reports whether an audit event may have changed the recipients of ns, or their names. */
-export const affectsRecipients = (ns, {namespace, key}) =>
-  namespace === namesNamespace || namespace === ns && key === recipientsKey
+/** Reports whether an audit event may have changed who can decrypt the secrets of ns, or their names. */
+export const affectsRecipients = (ns, {namespace}) => namespace === namesNamespace || namespace === ns
 
 /** Counts the settings of a listed namespace, without its recipients. */
 export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys

@@ -5,7 +5,7 @@ import {editor, describeRules} from './editor.js'
 import {eventDiff} from './changes.js'
 import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
 import {followRename} from './drafts.js'
-import {loadRecipients, copyCommand} from './secrets.js'
+import {loadRecipients, copyCommand, settingName, sharingRulesHelp} from './secrets.js'
 import {loadRules} from './rules.js'
 import {loadLive, addOldTypes, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutage} from './store.js'
 import {configPath, get, getEntry, getEntries, ifMissing} from './api.js'
@@ -13,19 +13,20 @@ import {formatJSON, maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink,
   toast} from './components.js'
 import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
-import {isSealed, typeOf, siblingsOf, isProduction, affectsRecipients, spellingID, variableName,
-  recipientsKey} from './services.js'
-import {ago, byteSize, keyName, linkify, markInvisible, mono, typeName} from './format.js'
+import {isSealed, typeOf, siblingsOf, isProduction, namesNamespace, spellingID, variableName,
+  sharingRuleOf, recipientsKey} from './services.js'
+import {ago, byteSize, linkify, markInvisible, mono, typeName} from './format.js'
 import {h, fill, query, renderList} from './dom.js'
 
 /** @type {import('./router.js').View} */
 export async function settingView(route, signal) {
-  const {ns, key, when} = route, ref = refOf(route), isEditable = !when && canWrite(ns)
+  const {ns, key, when} = route, ref = refOf(route), isRule = !!sharingRuleOf(ns, key)
+  const isEditable = !when && canWrite(ns) && !isRule
   const hrefOf = (ns, key) =>
     route.view === 'service' ? viewHref('service', route.args[0], ns, encodeKey(key)) : href(ref, key)
   const header = h('div.panel-header',
     h('div.grow', h('p.panel-context', h('a.mono', {href: href(ref)}, ref), productionBadge(ns)),
-      h('h2.mono', keyName(key))),
+      h('h2.mono', settingName(ns, key))),
     linkButton('', pageHref(route), {kind: 'quiet', icon: 'close', 'aria-label': 'Close', id: 'close-panel'}))
   if (!canRead(ns)) return {content: [header, h('section', 'You do not have access to this namespace.')]}
 
@@ -61,7 +62,8 @@ export async function settingView(route, signal) {
     query('[data-autofocus]', editorBox).focus()
   }
 
-  const isRelevant = event => affectsRecipients(ns, event) || event.namespace === ns && event.key === key
+  const isRelevant = event =>
+    event.namespace === namesNamespace || event.namespace === ns && [key, recipientsKey].includes(event.key)
   await loadLive(signal, isRelevant, async () => {
     [entry, rules] = await Promise.all([getEntry(ref, key, {signal}), rulesLoaded])
     const isSecret = isSealed(entry?.value)
@@ -81,6 +83,7 @@ export async function settingView(route, signal) {
         isEditable && ' Enter a value to create it.'),
       twin && twinNotice(twin.key, key, hrefOf(ns, twin.key), allowTwin),
       related && relatedNotices(related, ns, key),
+      isRule && callout('', sharingRulesHelp()),
       isSecret && secretNotice(entry, recipients),
       key === recipientsKey && !when && recipientsNotice(recipients),
       entry && !isSecret && !isEditable &&
@@ -153,10 +156,10 @@ function relatedNotices({parent, child, secret, model}, ns, key) {
   ]
 }
 
-function secretNotice({value}, recipients) {
-  const labelled = recipients.of(value), names = labelled ?? recipients.names
+function secretNotice(entry, recipients) {
+  const labelled = recipients.of(entry), names = labelled ?? recipients.names
   return callout('', h('p.row', icon('lock'), h('b', 'Encrypted secret')),
-    h('p.recipients', labelled ? 'Can be decrypted by ' : 'This namespace encrypts secrets for ',
+    h('p.recipients', labelled ? 'Can be decrypted by ' : 'This namespace now encrypts secrets for ',
       names.map(name => [badge(name), ' ']), !names.length && 'nobody'),
     h('p.hint', 'The web UI cannot show it. Recipients read it with ', mono('confman get'), '.'))
 }
@@ -230,6 +233,7 @@ function settingHistory(route, hrefOf) {
       h('div.row', h('h3.grow', 'Changed since then'),
         canWrite(ns) &&
           button('Restore…', () => restore(refOf(route), [key]), {kind: 'small', 'aria-label': 'Restore this value'})),
+      current && h('p.hint', `by ${current.updatedBy} `, ago(current.updatedAt)),
       maskedDiff(key, entry, current),
     ])
     const canRestore = ({newValue, redacted}) => canWrite(ns) && !when && newValue !== null &&

@@ -1,15 +1,15 @@
-// Who can decrypt a namespace's secrets, which of those need attention, and who has read the
-// namespace.
+// The sharing rules, who can decrypt a namespace's secrets, which secrets need attention, and who
+// has read a namespace.
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {readersList} from './readers.js'
-import {noRecipientsHelp} from './secrets.js'
-import {loadLive} from './store.js'
+import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
+import {loadLive, watchSecrets, needsAttention} from './store.js'
 import {get, getAll, getList} from './api.js'
-import {badge, callout, recordCell, recordTable} from './components.js'
-import {state, canRead, canWrite, href} from './state.js'
-import {isSealed, affectsRecipients, recipientsKey} from './services.js'
-import {ago, keyName, mono} from './format.js'
+import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
+import {state, canRead, canWrite, href, viewHref} from './state.js'
+import {isProduction, affectsRecipients, recipientsKey} from './services.js'
+import {ago, count, keyName, mono} from './format.js'
 import {h, fill, patch} from './dom.js'
 
 function recipientsPart(ns, {managed, recipients}) {
@@ -37,20 +37,70 @@ function recipientsPart(ns, {managed, recipients}) {
 // A post-quantum key has about 2,000 characters.
 const abbreviate = key => key.length > 70 ? `${key.slice(0, 30)}…${key.slice(-30)}` : key
 
-const needsAttention = ({code}) => code !== 'unchecked'
+/** Renders the sharing rules among the entries of confman.names, above the table of names. */
+export function sharingRulesSection(book, isCurrent) {
+  const rules = sharingRulesIn(book).sort((a, b) => `${a.pattern} ${a.name}`.localeCompare(`${b.pattern} ${b.name}`))
+  const row = rule => h('tr', h('th', {scope: 'row'}, mono(rule.pattern)),
+    recordCell('Recipient', mono(abbreviate(rule.name))),
+    recordCell('Public keys', rule.publicKeys.map(key => h('p.mono', {title: key}, abbreviate(key)))),
+    isCurrent && recordCell('To remove it',
+      codeBlock(unshareCommand(rule), `the command that removes ${rule.name} from ${rule.pattern}`)))
+  const columns = ['Namespaces', 'Recipient', 'Public keys', ...isCurrent ? ['To remove it'] : []]
+  return [
+    h('h2', 'Sharing rules'), h('p.muted', !rules.length && 'There are none. ', sharingRulesHelp()),
+    rules.length > 0 && recordTable('Sharing rules', columns, h('tbody', rules.map(row))),
+    h('h2', 'Names of recipients'),
+  ]
+}
+
+const describeFinding = finding => h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, finding.text)
+const secretLink = ({namespace, key}) =>
+  h('th.key', {scope: 'row'}, h('a', {href: href(namespace, key), 'data-row': true}, keyName(key)))
+const checklistHint = () => ['As reported by ', mono('confman secrets'),
+  '. It is a checklist, not proof: a writer can forge the labels that it reads.']
 
 function secretsPart(secrets) {
   if (!secrets.length) return h('p.muted', 'This namespace has no secrets.')
-  const describe = finding => h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, finding.text)
-  const row = ({namespace, key, setAt, findings}) => h('tr',
-    h('th.key', {scope: 'row'}, h('a', {href: href(namespace, key), 'data-row': true}, keyName(key))),
-    recordCell('Last set', setAt ? ago(setAt) : h('span.muted', 'unknown')),
-    recordCell('Needs attention', findings?.length ? findings.map(describe) : badge('no', 'success')))
+  const row = secret => h('tr', secretLink(secret),
+    recordCell('Last set', secret.setAt ? ago(secret.setAt) : h('span.muted', 'unknown')),
+    recordCell('Needs attention',
+      secret.findings?.length ? secret.findings.map(describeFinding) : badge('no', 'success')))
   return [
-    h('p.muted', 'As reported by ', mono('confman secrets'),
-      '. It is a checklist, not proof: a writer can forge the labels that it reads.'),
+    h('p.muted', checklistHint()),
     recordTable('Secrets', ['Key', 'Last set', 'Needs attention'], h('tbody', secrets.map(row))),
   ]
+}
+
+/**
+ * The secrets that need attention, in all namespaces that the user can read.
+ * @type {import('./router.js').View}
+ */
+export async function secretsView(route, signal) {
+  const total = h('p.muted', {id: 'total', role: 'status'}), advice = h('div.stack')
+  const table = pagedTable({
+    kind: 'records', label: 'Secrets that need attention', signatureOf: secret => JSON.stringify(secret),
+    renderRow: secret => h('tr', secretLink(secret),
+      recordCell('Namespace', h('a.chip',
+        {href: viewHref('sharing', secret.namespace), class: isProduction(secret.namespace) && 'production'},
+        secret.namespace)),
+      recordCell('Problem', secret.findings.map(describeFinding))),
+  })
+  fill(table.head, ['Key', 'Namespace', 'Problem'].map(name => h('th', name)))
+  await watchSecrets(signal, (secrets, notes) => {
+    const namespaces = new Set(secrets.map(({namespace}) => namespace))
+    const has = code => secrets.some(({findings}) => findings.some(finding => finding.code === code))
+    table.show(secrets, emptyState('check', 'No secret needs attention'))
+    patch(total, secrets.length > 0 && `${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')}`)
+    patch(advice, notes.map(note => callout('info', `Note: ${note}.`)),
+      has('rotate') && h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
+      has('cannot-decrypt') && [
+        h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
+        codeBlock(`confman reseal '*'`),
+      ])
+  })
+  const title = 'Secrets that need attention'
+  const header = pageHeader({crumbs: [['Settings', href()]], title, description: checklistHint()})
+  return {title, content: [header, advice, total, table.element]}
 }
 
 /** @type {import('./router.js').View} */
@@ -73,8 +123,7 @@ export async function sharingView(route, signal) {
   }
   loadReaders()
 
-  const changesSecret = event => event.namespace === ns && (isSealed(event.oldValue) || isSealed(event.newValue))
-  await loadLive(signal, event => affectsRecipients(ns, event) || changesSecret(event), async () => {
+  await loadLive(signal, event => affectsRecipients(ns, event), async () => {
     const [{body}, report] = await Promise.all([
       get(`/namespaces/${ns}/recipients`, {}, {signal}),
       state.namespaces.has(ns) ? getAll('/secrets', {namespaces: ns}, {signal}) : [],

@@ -2,13 +2,14 @@
 
 import {originOf} from './signin.js'
 import {assess, quorum, isReachable} from './cluster.js'
-import {button, icon, revisionLink} from './components.js'
+import {describeFailure} from './failures.js'
+import {button, icon} from './components.js'
 import {state, on, deviceStorage, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
 import {duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
-const {undo} = lazy('./actions.js')
+const {restoreLastGood} = lazy('./actions.js')
 
 function drawNavigation() {
   const {me, route: {view, ns}, cluster} = state
@@ -33,7 +34,8 @@ const notice = (tone, text, ...actions) =>
 function drawNotices() {
   const asksToStay = state.me.role && deviceStorage instanceof Storage && !deviceStorage.stays
   patch($('notices'), state.health.status === 'not-ready' && outageNotice(),
-    state.failedRollout && rolloutNotice(state.failedRollout), asksToStay && stayNotice())
+    state.failures.length > 0 && h('div', {id: 'failures'}, state.failures.map(failureNotice)),
+    asksToStay && stayNotice())
 }
 
 /** Asks once whether to store the API key on this device. */
@@ -62,18 +64,9 @@ function outageNotice() {
   return notice('danger', [title, `${cause} ${age} Saving is disabled until this is resolved.`], alternatives.map(link))
 }
 
-function rolloutNotice({ns, revision, reason, aftermath, undoneIn, undoError}) {
-  const dismiss = () => {
-    state.failedRollout = null
-    drawNotices()
-  }
-  const outcome = undoneIn ? ['was undone in ', revisionLink(ns, undoneIn), '.']
-    : undoError ? `could not be undone: ${undoError}.` : 'was not undone automatically.'
-  return notice('danger',
-    [h('b', 'Rollout failed, '), `${reason}. Revision `, revisionLink(ns, revision), ' ', outcome, ' ', aftermath],
-    !undoneIn && button('Undo…', () => { dismiss(); return undo({namespace: ns, revision, actor: state.me.actor}) },
-      {kind: 'small'}),
-    button('Dismiss', dismiss, {kind: 'small', 'aria-label': 'Dismiss notice'}))
+function failureNotice(failure) {
+  const {tone, text, actions} = describeFailure(failure)
+  return notice(tone, text, actions)
 }
 
 let beforeSearch = href() // where Escape returns to
@@ -100,6 +93,8 @@ export function startShell() {
   $('find').onkeydown = leaveSearch
   $('find').before(icon('search'))
   on('route status', () => { drawNavigation(); drawNotices() })
+  on('failures', drawNotices)
+  on('restore', restoreLastGood)
   on('route', () => {
     const {view, args} = state.route
     if (view !== 'search') {

@@ -51,20 +51,22 @@ export const state = {
   health: {}, // GET /health/ready
   cluster: {nodes: []}, // GET /cluster
   reverts: [], // temporary changes that have not reverted yet
-  failedRollout: null, // of a change that this tab saved
-  failures: new Map(), // the failed applications, by namespace
+  failures: [], // the failed and paused rollouts; see failures.js
+  failedInstances: new Map(), // by namespace
+  guardedChanges: 0, // how many this tab will roll back if they fail
   namespaces: new Map(), // by name
   /** @type {Route} */
   route: {view: '', ns: '', when: '', key: '', args: [], hash: ''},
 }
 
 // Modules notify each other through these events:
-//   changes       audit events have arrived; the listener receives them
+//   changes       audit events have arrived; the listener receives them, without their values
 //   reset         events may have been missed, so everything must be reloaded
 //   namespaces    state.namespaces has changed
 //   reverts       state.reverts has changed
-//   failures      state.failures has changed
-//   status        the health of the cluster or of a rollout has been updated
+//   failures      state.failures and state.failedInstances have been updated
+//   restore       the user wants the last good settings back; the listener receives the layer
+//   status        the health of the cluster has been updated
 //   drafts        a draft has changed
 //   route         state.route has changed
 //   reload        the current view must be built again

@@ -1,6 +1,7 @@
-// Keeps the data on screen current. One stream of the audit log feeds every view.
+// Keeps the data on screen current. One stream of the audit log tells every view what has changed,
+// and a view then fetches the values that it shows.
 
-import {quiet, configPath, send, get, getAll, ifMissing, streamEvents} from './api.js'
+import {quiet, configPath, send, get, getAll, getList, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
 import {rulesKey, recipientsLast} from './services.js'
 import {sleep, coalesce} from './dom.js'
@@ -76,15 +77,27 @@ export async function catchUp(written) {
 
 /**
  * Calls load now, and again whenever an event for which isRelevant is true arrives, until signal
- * aborts. It returns a function that reloads on demand.
+ * aborts. It returns a function that reloads on demand. interval is as for coalesce.
  */
-export async function loadLive(signal, isRelevant, load) {
-  const reload = coalesce(() => signal.aborted || load())
+export async function loadLive(signal, isRelevant, load, interval) {
+  const reload = coalesce(() => signal.aborted || load(), interval)
   on('changes', events => events.some(isRelevant) && reload().catch(ignoreOutage), signal)
   on('reset', () => reload().catch(ignoreOutage), signal)
   await reload()
   return reload
 }
+
+/** Reports whether a finding about a secret calls for action. */
+export const needsAttention = ({code}) => code !== 'unchecked'
+
+/**
+ * Calls show with the secrets that need attention and the node's notes, now and after changes. The
+ * node scans every namespace for them, so it is asked at most every few seconds.
+ */
+export const watchSecrets = (signal, show) => loadLive(signal, isConfigEvent, async () => {
+  const {items, notes = []} = await getList('/secrets', {limit: 10000}, {signal, quiet: true})
+  show(items.filter(({findings}) => findings?.some(needsAttention)), notes)
+}, 3000)
 
 /** Polls the node's health, the cluster's members and the pending reverts. */
 export const pollStatus = coalesce(async () => {
@@ -106,17 +119,6 @@ export const pollStatus = coalesce(async () => {
   emit('status')
 })
 
-/** Polls the failed applications of all namespaces. Every node is asked, so this can be slow. */
-export const pollFailures = coalesce(async () => {
-  const response = await send({path: '/programs', query: {state: 'failed', limit: 10000, stale: true}}, quiet)
-    .catch(ignoreOutage)
-  if (!response) return
-  const failures = Map.groupBy(response.body.items, ({namespace}) => namespace)
-  if (JSON.stringify([...failures]) === JSON.stringify([...state.failures])) return
-  state.failures = failures
-  emit('failures')
-})
-
 /** The entries of a namespace, now or at a past revision. Current entries are updated live. */
 export class EntryList {
   /** @type {Map<string, import('./state.js').Entry>} */
@@ -125,6 +127,7 @@ export class EntryList {
   revision = 0 // of the first page
   #keys = null
   #deleted = new Map() // the revisions of deletions, which a page that is in flight may predate
+  #missed = null // the revisions whose values have yet to be fetched, as {since, until}
   #loading = new AbortController()
   #ref
   #signal
@@ -136,7 +139,8 @@ export class EntryList {
     list.#ref = ref
     list.#signal = signal
     if (!ref.includes('@')) {
-      on('changes', events => list.#apply(events), signal)
+      on('changes', events => list.#notice(events), signal)
+      on('status', list.#update, signal) // retries after an outage
       on('reset', () => list.#load().then(onChange, ignoreOutage), signal)
     }
     await list.#load()
@@ -153,6 +157,7 @@ export class EntryList {
     this.#loading.abort()
     this.#loading = new AbortController()
     this.#deleted.clear()
+    this.#missed = null
     const signal = AbortSignal.any([this.#signal, this.#loading.signal])
     const isPast = this.#ref.includes('@'), old = new Map(this.entries)
     const request = (isPast || state.namespaces.has(this.#ref)) && get(configPath(this.#ref), {limit: 200}, {signal})
@@ -190,9 +195,25 @@ export class EntryList {
     this.#keys = null
   }
 
+  #notice(events) {
+    const own = events.filter(event => event.namespace === this.#ref && isConfigEvent(event))
+    if (!own.length) return
+    this.#missed = {since: this.#missed?.since ?? own[0].revision - 1, until: own.at(-1).revision}
+    this.#update()
+  }
+
+  #update = coalesce(async () => {
+    const missed = this.#missed
+    if (!missed) return
+    const options = {signal: this.#signal, quiet: true, headers: {'Confman-Min-Revision': missed.until}}
+    const events = await getAll('/audit/' + this.#ref, missed, options).catch(ifMissing([])).catch(ignoreOutage)
+    if (!events) return
+    this.#missed = this.#missed === missed || !this.#missed ? null : {...this.#missed, since: missed.until}
+    this.#apply(events)
+  }, 20)
+
   #apply(events) {
-    const own = events.filter(event =>
-      event.namespace === this.#ref && isConfigEvent(event) && !event.redacted?.newValue)
+    const own = events.filter(event => isConfigEvent(event) && !event.redacted?.newValue)
     for (const {key, newValue: value, type, version, revision, timestamp: updatedAt, actor: updatedBy} of own) {
       if (!this.#isNewer(key, revision)) continue
       if (value === null || !this.entries.has(key)) this.#keys = null

@@ -4,8 +4,8 @@ import {exportMenu} from './export.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
 import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
-import {breakable, count, markInvisible, mono} from './format.js'
-import {h, patch, lazy} from './dom.js'
+import {breakable, markInvisible, mono} from './format.js'
+import {h, lazy} from './dom.js'
 
 const {newSetting, deleteNamespace} = lazy('./actions.js')
 
@@ -22,24 +22,8 @@ export const unsavedBadge = () => badge('Unsaved', 'info')
 
 /** Marks a namespace in which instances have failed. */
 export function failureBadge(ns) {
-  const failed = state.failures.get(ns)?.length
+  const failed = state.failedInstances.get(ns)?.length
   return failed && badge(`${failed} failed`, 'danger')
-}
-
-/** Creates a live notice for each of some namespaces in which instances have failed. */
-export function failureNotices(namespaces, signal) {
-  const box = h('div.stack', {id: 'failures', role: 'status'})
-  const notice = ns => {
-    const failed = state.failures.get(ns), [{name, reason}] = failed
-    return h('div.callout.danger.row', icon('alert'),
-      h('span.grow', h('b', `${count(failed.length, 'instance')} failed in ${ns}. `), name, reason && ': ' + reason),
-      linkButton('Details', viewHref('applications', ns),
-        {kind: 'small', 'aria-label': 'Details of the applications in ' + ns}))
-  }
-  const draw = () => patch(box, namespaces.filter(ns => state.failures.has(ns)).map(notice))
-  on('failures', draw, signal)
-  draw()
-  return box
 }
 
 /** Makes a whole cell or row behave like the link inside it. */
@@ -87,7 +71,8 @@ const otherTabs = {history: 'History', applications: 'Applications', sharing: 'S
 /** Renders the header of a namespace's pages, with a tab for each. */
 export function namespaceHeader(route) {
   const {ns, when, view} = route, record = state.namespaces.get(ns), service = splitName(ns)?.service
-  const isEditable = !when && canWrite(ns), hrefOf = view === 'namespace' ? href : ns => viewHref(view, ns)
+  const isEditable = !when && canWrite(ns), showsSettings = view === 'namespace'
+  const hrefOf = showsSettings ? href : ns => viewHref(view, ns)
   const environments = service && environmentTabs(service, ns, hrefOf)
   const tab = (label, href, isCurrent) => h('a', {href, 'aria-current': isCurrent && 'page'}, label)
   return [
@@ -98,15 +83,16 @@ export function namespaceHeader(route) {
       description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner]
         .filter(Boolean).join(' · '),
       actions: [
-        isEditable && linkButton('Import', viewHref('import', ns)),
-        (record || when) && exportMenu(refOf(route)),
+        showsSettings && isEditable && linkButton('Import', viewHref('import', ns)),
+        showsSettings && (record || when) && exportMenu(refOf(route)),
         record && menu('More', linkButton('Compare…', compareHref(route), {kind: 'quiet'}),
           isEditable && button('Delete namespace…', () => deleteNamespace(ns), {kind: 'quiet danger', icon: 'trash'})),
-        isEditable && button('New setting', () => newSetting(ns), {kind: 'primary', icon: 'plus', id: 'new'}),
+        showsSettings && isEditable &&
+          button('New setting', () => newSetting(ns), {kind: 'primary', icon: 'plus', id: 'new'}),
       ],
     }),
     h('div.tab-bar', h('nav.tabs', {'aria-label': 'Namespace'},
-      tab('Settings', href(refOf(route)), view === 'namespace'),
+      tab('Settings', href(refOf(route)), showsSettings),
       Object.entries(otherTabs).map(([name, label]) => tab(label, viewHref(name, ns), view === name))), environments),
   ]
 }

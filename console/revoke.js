@@ -1,0 +1,87 @@
+// Revokes an API key, with a checklist of the access that its holder keeps.
+
+import {readersList} from './readers.js'
+import {review} from './review.js'
+import {sharingRulesIn} from './secrets.js'
+import {getAll, getEntries, getList} from './api.js'
+import {callout, codeBlock, openDialog, submitButton} from './components.js'
+import {viewHref} from './state.js'
+import {namesNamespace} from './services.js'
+import {mono, shellWord} from './format.js'
+import {h, fill} from './dom.js'
+
+/** Returns those of some API keys that a principal created or changed, and so may have kept. */
+async function issuedBy(principal, keys) {
+  const query = {each: 1, 'omit-values': true}, events = await getAll('/audit', {...query, by: principal})
+  const changed = new Map(events.filter(({action, actor}) => action === 'key.set' && actor === principal).reverse()
+    .map(({key, revision}) => [key, revision]))
+  const issued = []
+  for (const key of keys.filter(({name, through}) => changed.has(name) && !through)) {
+    const later = await getAll('/audit', {...query, key: key.name, since: changed.get(key.name)})
+    if (!later.some(({action}) => action === 'key.delete')) issued.push(key) // or this is a namesake
+  }
+  return issued
+}
+
+/** Returns the steps that remain once an API key is revoked. others are all the other API keys. */
+async function remainingSteps({name, principal}, others) {
+  const [book, issued] = await Promise.all([getEntries(namesNamespace), issuedBy(principal, others)])
+  const rules = sharingRulesIn(book), own = others.filter(key => key.principal === principal && !key.through)
+  const names = keys => mono(keys.map(key => key.name).join(', '))
+  const isHolder = recipient => [name, principal].some(other => other.toLowerCase() === recipient.toLowerCase())
+  const recipients = new Set([...rules.map(rule => rule.name), ...book.map(({key}) => key)].filter(isHolder))
+  const unshare = recipient => {
+    const patterns = rules.filter(rule => rule.name === recipient).map(({pattern}) => pattern)
+    return h('li',
+      h('p', mono(recipient), patterns.length ? [' keeps the sharing rules for ', mono(patterns.join(', '))]
+        : ' has a public key, and may still be a recipient', '. Remove them, and re-encrypt the secrets.'),
+      codeBlock(`confman unshare '*' ${shellWord(recipient)}`, 'unshare command for ' + recipient))
+  }
+  const rotatable = issued.filter(({issuer}) => !issuer)
+  return [
+    ...[...recipients].map(unshare),
+    recipients.size > 0 &&
+      h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),
+    own.length > 0 && h('li', h('p', `${principal} has other API keys: `, names(own), '. Revoke them too.')),
+    issued.length > 0 && h('li',
+      h('p', `${principal} created or changed these API keys, and may still hold them: `, names(issued),
+        '. Rotate or revoke them.'),
+      rotatable.length > 0 &&
+        codeBlock(rotatable.map(key => 'confman key rotate ' + shellWord(key.name)).join('\n'), 'rotate commands')),
+  ].filter(Boolean)
+}
+
+/** Reviews the revocation of one of the listed API keys. */
+export function revoke(key, all) {
+  const {name, principal, issuer, through} = key
+  const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
+  const reads = pending('reads'), checklist = pending('checklist')
+  getList('/readers', {apiKey: name}).then(
+    list => fill(reads, readersList(list, 'namespace')),
+    ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
+  const isDone = remainingSteps(key, all.filter(other => other !== key)).then(steps => {
+    fill(checklist, steps.length ? h('ol.checklist', steps)
+      : h('p.muted', `Nothing: ${principal} has no sharing rule under that name, and no other API key.`))
+    return !steps.length
+  }, ({detail}) => {
+    fill(checklist, callout('warning', `Could not list the sharing rules and API keys of ${principal}: ${detail}.`))
+    return false
+  })
+  const remaining = h('section', h('h3', 'What remains to be done'), checklist)
+  review({
+    title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
+    notes: [
+      h('p', through
+        ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
+        : 'The API key stops working immediately. This cannot be undone.'),
+      remaining,
+      h('section', h('h3', 'What it has read'), reads),
+    ],
+    request: {method: 'DELETE', path: '/keys/' + name},
+    async onSaved() {
+      if (await isDone) return
+      const title = ['Revoked API key ', mono(name)]
+      openDialog({title, isWide: true, body: remaining, actions: submitButton('Close')})
+    },
+  })
+}
