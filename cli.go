@@ -596,7 +596,7 @@ type sharedFlags int
 
 const (
 	yesFlag      sharedFlags = 1 << iota // -y
-	commentFlag                          // -m and -message
+	commentFlag                          // -m
 	rolloutFlags                         // -revert, -wait and -rollback
 )
 
@@ -607,7 +607,7 @@ func (c *cli) registerShared(shared sharedFlags) {
 	}
 	if shared&commentFlag != 0 {
 		f.StringVar(&c.comment, "m", "", "record this `reason` in the audit log")
-		f.StringVar(&c.comment, "message", "", "same as -m `reason`")
+		f.StringVar(&c.comment, "message", "", olderSpelling)
 	}
 	if shared&rolloutFlags != 0 {
 		const revertUsage = "revert automatically at this `time`, such as 30m or 'monday 8:00'"
@@ -833,10 +833,22 @@ func (cmd *subcommand) synopsis() string {
 	return "Usage: " + prefix + strings.Join(cmd.usage, "\n       "+prefix) + "\n"
 }
 
+// olderSpelling is the usage of a flag that still works, but is never listed or suggested.
+const olderSpelling = "older spelling"
+
+// visitCurrentFlags calls visit for each flag that is not an olderSpelling.
+func visitCurrentFlags(flags *flag.FlagSet, visit func(*flag.Flag)) {
+	flags.VisitAll(func(f *flag.Flag) {
+		if f.Usage != olderSpelling {
+			visit(f)
+		}
+	})
+}
+
 // printFlags prints a table of flags under a heading, or nothing if there are none.
 func printFlags(heading string, flags *flag.FlagSet) {
 	var rows string
-	flags.VisitAll(func(f *flag.Flag) {
+	visitCurrentFlags(flags, func(f *flag.Flag) {
 		value, usage := flag.UnquoteUsage(f)
 		usage = strings.ReplaceAll(usage, "\n", "\n\t")
 		rows += fmt.Sprintf("  -%s %s\t%s\n", f.Name, strings.ToUpper(value), usage)
@@ -905,7 +917,7 @@ func explainFlagError(flags *flag.FlagSet, err error) error {
 		return err
 	}
 	var names []string
-	flags.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
+	visitCurrentFlags(flags, func(f *flag.Flag) { names = append(names, f.Name) })
 	if match := suggest(name, names, flagSynonyms); match != "" {
 		return fmt.Errorf("unknown flag -%s; did you mean -%s?", name, match)
 	}

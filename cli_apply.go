@@ -39,7 +39,7 @@ func (c *applyCmd) check(args []string) error {
 			return errors.New("cannot apply standard input, because the file name selects the namespace")
 		}
 		if !fileExists(name) {
-			return fmt.Errorf(`%s: no such file; create one with "confman get NAMESPACE -hide -o FILE"`, name)
+			return fmt.Errorf(`%s: no such file; create one with "confman export NAMESPACE -hide -o FILE"`, name)
 		}
 	}
 	if c.dryRun {
@@ -302,7 +302,7 @@ func readNamespaceFiles(paths []string, allFormats bool) (files []namespaceFile,
 				path, shellQuote(filepath.Join(path, "NAMESPACE.yaml")))
 		}
 		if found == nil {
-			return nil, fmt.Errorf(`%s has no .env files; create one with "confman get NAMESPACE -hide -o %s"`,
+			return nil, fmt.Errorf(`%s has no .env files; create one with "confman export NAMESPACE -hide -o %s"`,
 				path, shellQuote(filepath.Join(path, "NAMESPACE.env")))
 		}
 		names = append(names, found...)

@@ -148,7 +148,7 @@ func (c *completionCmd) candidates(ctx context.Context, before []string, last st
 	}
 	target, _ := cmd.instantiate()
 	if strings.HasPrefix(last, "-") {
-		target.flags.VisitAll(func(f *flag.Flag) { found = append(found, "-"+f.Name) })
+		visitCurrentFlags(target.flags, func(f *flag.Flag) { found = append(found, "-"+f.Name) })
 		return found
 	}
 
