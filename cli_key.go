@@ -145,9 +145,8 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 		if c.json { // a null cannot say so
 			warnf("uses before %s are not recorded", sanitize(gaps.RecordedSince))
 		}
-	} else if c.predatesReaders(ctx) {
-		warnf("the last use covers only one node since its start; upgrade every node")
-		unused = "unknown"
+	} else if c.isOldServer(ctx) { // it knows only the uses on one node since its start
+		return errOldServer
 	}
 	if c.json {
 		return printJSONLines(keys...)

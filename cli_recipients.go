@@ -332,7 +332,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	if err != nil {
 		return err
 	}
-	recipients, err := c.loadRecipientList(ctx, w.ns)
+	recipients, err := c.getRecipients(ctx, w.ns)
 	if err != nil {
 		return err
 	}
@@ -452,7 +452,7 @@ func (c *cli) readSecrets(ctx context.Context, ns string) (secretNamespace, erro
 	if n.history, err = c.loadListHistory(ctx, ns, recipientsKey); err != nil {
 		return n, err
 	}
-	if n.sharing, err = c.loadRecipientList(ctx, ns); n.sharing.Managed {
+	if n.sharing, err = c.getRecipients(ctx, ns); n.sharing.Managed {
 		n.listErr = nil
 	}
 	return n, err
@@ -694,7 +694,7 @@ func (p reencryption) checkComplete() error {
 func (c *cli) loadAccess(ctx context.Context, pattern string) ([]secretStatus, error) {
 	secrets, _, err := c.listSecrets(ctx, pattern)
 	isIncomplete := err == nil && len(secrets) > 0 && secrets[0].Access == nil
-	if !isIncomplete && !errors.Is(err, errInternal) && err != errOldServer {
+	if !isIncomplete && !errors.Is(err, errInternal) {
 		return secrets, err
 	}
 

@@ -346,7 +346,6 @@ func ignoreDeadNodes(rollouts []rollout, unread unreadNodes, now time.Time) unre
 func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts []rollout, err error) {
 	for _, rel := range releases {
 		programs, unread, err := c.listPrograms(ctx, rel.ns, rel.revision)
-		// With a revision, "not found" comes from an older node that lacks the route.
 		noNamespace := isNotFound(err) && rel.revision == 0
 		if err != nil && !noNamespace {
 			return nil, err

@@ -427,7 +427,7 @@ func (r recipientSet) startingWith(publicKeys []string) (_ recipientSet, err err
 // loadRecipients returns the recipients of a managed namespace, or else those in list, a new value of
 // AGE_RECIPIENTS. If list is empty, it returns the stored ones, or else the user and "always".
 func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r recipientSet, err error) {
-	current, err := c.loadRecipientList(ctx, ref.ns)
+	current, err := c.getRecipients(ctx, ref.ns)
 	if err != nil {
 		return r, err
 	}

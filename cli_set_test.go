@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -537,16 +536,10 @@ func TestApplyPlan(t *testing.T) {
 	}
 }
 
-// newWriteProxy returns a proxy that calls before ahead of each write. With isPrevious, it acts like
-// the previous release, which has no batch route and cannot list selected keys.
-func newWriteProxy(t *testing.T, n *node, isPrevious bool, before func()) *node {
+// newWriteProxy returns a proxy that calls before ahead of each write.
+func newWriteProxy(t *testing.T, n *node, before func()) *node {
 	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
-		switch {
-		case isPrevious && strings.Contains(r.URL.Path, "/batch/"):
-			r.URL.Path = "/api/v1/unknown"
-		case isPrevious && r.URL.Query().Has("variable"):
-			r.URL.RawQuery += "&unknown"
-		case isMutatingRequest(r):
+		if isMutatingRequest(r) {
 			before()
 		}
 	})
@@ -586,63 +579,61 @@ func TestConcurrentWrite(t *testing.T) {
 		{"unshare NS NS-ana -y", "S", secret, 0, 1},
 		{"unshare * NS-ana -y", "NS-ana", "PUBLIC", 1, 1},
 	}
-	runConcurrently(t, []string{"current", "previous"}, func(t *testing.T, release string) {
-		n := startCluster(t, 1).nodes[0]
-		s := newShell(t, adminKey, n)
-		own := s.newAgeKey("age.key")
-		s.env = append(s.env, "VISUAL=sed -i s/A=2/A=3/")
-		for i, tc := range cases {
-			ns := fmt.Sprint("race", i)
-			_, ana := newEncryptedValue(t, "")
-			_, public := newEncryptedValue(t, "")
-			recipients, _ := parseRecipients(own + " " + ana)
-			encrypt := func(ns string) string {
-				value, _ := encryptSecret(recipients, ns, "", rand.Text())
-				return value
-			}
-			patch := func(ns string, values map[string]string) {
-				body, _ := json.Marshal(values)
-				n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
-			}
-			patch(namesNamespace, map[string]string{ns + "-ana": ana})
-			patch(ns+"-from", map[string]string{"A": "copied", "B": "copied", "c.d": "copied"})
-			patch(ns, map[string]string{"A": "1", "c/d": "1", "S": encrypt(ns), recipientsKey: own + " " + ana})
-			n.put(t, ns, "A", "2")
-			revision := n.lastEvent(t, ns).Revision
-			s.writeText(ns+".env", "A=mine\n")
-			expand := strings.NewReplacer("NS-", ns+"-", "NS", ns, "PUBLIC", public,
-				"REVISION", fmt.Sprint(revision), "BEFORE", fmt.Sprint(revision-1)).Replace
-
-			target, key, value := ns, tc.key, expand(tc.value)
-			if strings.HasPrefix(key, "NS-") {
-				target, key, value = namesNamespace, expand(key), ana+" "+value
-			} else if value == secret {
-				value = encrypt(ns)
-			}
-			var writes atomic.Int32
-			proxy := newWriteProxy(t, n, release == "previous", func() {
-				if int(writes.Add(1)) == tc.write+1 {
-					n.put(t, target, key, value)
-				}
-			})
-			s.env = append(s.env, "CONFMAN_URL="+proxy.url)
-			reply := replyTo("[y/N] ", "y\n")
-			if strings.HasPrefix(tc.line, "import") { // it starts again, and offers to replace the new secret
-				reply = replyTo("Replace them? [y/n] ", "n\n")
-			}
-			code, out := s.runInTerminal(reply, strings.Fields(expand(tc.line))...)
-
-			got := n.get(t, target, key).Value
-			isSet := strings.HasPrefix(tc.line, "set") && tc.value == secret
-			if isSet {
-				name, _, _ := strings.Cut(strings.Fields(tc.line)[2], "=")
-				got = n.get(t, ns, name).Value
-			}
-			if code != tc.wantCode || isSet && !isEncrypted(got) || !isSet && got != value {
-				t.Errorf("%s, with a write to %s: got exit code %d and the value %q, want %d\n%s", tc.line, key, code, got, tc.wantCode, out)
-			}
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	own := s.newAgeKey("age.key")
+	s.env = append(s.env, "VISUAL=sed -i s/A=2/A=3/")
+	for i, tc := range cases {
+		ns := fmt.Sprint("race", i)
+		_, ana := newEncryptedValue(t, "")
+		_, public := newEncryptedValue(t, "")
+		recipients, _ := parseRecipients(own + " " + ana)
+		encrypt := func(ns string) string {
+			value, _ := encryptSecret(recipients, ns, "", rand.Text())
+			return value
 		}
-	})
+		patch := func(ns string, values map[string]string) {
+			body, _ := json.Marshal(values)
+			n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
+		}
+		patch(namesNamespace, map[string]string{ns + "-ana": ana})
+		patch(ns+"-from", map[string]string{"A": "copied", "B": "copied", "c.d": "copied"})
+		patch(ns, map[string]string{"A": "1", "c/d": "1", "S": encrypt(ns), recipientsKey: own + " " + ana})
+		n.put(t, ns, "A", "2")
+		revision := n.lastEvent(t, ns).Revision
+		s.writeText(ns+".env", "A=mine\n")
+		expand := strings.NewReplacer("NS-", ns+"-", "NS", ns, "PUBLIC", public,
+			"REVISION", fmt.Sprint(revision), "BEFORE", fmt.Sprint(revision-1)).Replace
+
+		target, key, value := ns, tc.key, expand(tc.value)
+		if strings.HasPrefix(key, "NS-") {
+			target, key, value = namesNamespace, expand(key), ana+" "+value
+		} else if value == secret {
+			value = encrypt(ns)
+		}
+		var writes atomic.Int32
+		proxy := newWriteProxy(t, n, func() {
+			if int(writes.Add(1)) == tc.write+1 {
+				n.put(t, target, key, value)
+			}
+		})
+		s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+		reply := replyTo("[y/N] ", "y\n")
+		if strings.HasPrefix(tc.line, "import") { // it starts again, and offers to replace the new secret
+			reply = replyTo("Replace them? [y/n] ", "n\n")
+		}
+		code, out := s.runInTerminal(reply, strings.Fields(expand(tc.line))...)
+
+		got := n.get(t, target, key).Value
+		isSet := strings.HasPrefix(tc.line, "set") && tc.value == secret
+		if isSet {
+			name, _, _ := strings.Cut(strings.Fields(tc.line)[2], "=")
+			got = n.get(t, ns, name).Value
+		}
+		if code != tc.wantCode || isSet && !isEncrypted(got) || !isSet && got != value {
+			t.Errorf("%s, with a write to %s: got exit code %d and the value %q, want %d\n%s", tc.line, key, code, got, tc.wantCode, out)
+		}
+	}
 }
 
 // TestConcurrentKeySet checks that "key set" does not undo a demotion or a removal.
@@ -652,30 +643,11 @@ func TestConcurrentKeySet(t *testing.T) {
 	const path = "/api/v1/keys/ci"
 	for method, body := range map[string]string{http.MethodPut: `{"role":"reader"}`, http.MethodDelete: ""} {
 		n.request(t, http.MethodPut, path, `{"role":"admin"}`)
-		proxy := newWriteProxy(t, n, false, func() { n.request(t, method, path, body) })
+		proxy := newWriteProxy(t, n, func() { n.request(t, method, path, body) })
 		newShell(t, adminKey, proxy).mustFail(1, "concurrently", "key", "set", "ci", "-expires", "90d")
 		if keys := newShell(t, adminKey, n).mustRun("key"); regexp.MustCompile(`(?m)^ci +admin`).MatchString(keys) {
 			t.Errorf("after a concurrent %s: got\n%s", method, keys)
 		}
-	}
-}
-
-// TestKeySetWithPreviousLeader checks the fallback for a leader that knows no ETags of API keys.
-func TestKeySetWithPreviousLeader(t *testing.T) {
-	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	n.request(t, http.MethodPut, "/api/v1/keys/ci", `{"role":"admin"}`)
-	proxy := newNodeProxy(t, n)
-	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPut && r.Header.Get("If-Match") != "*" {
-			w.Header().Set("Confman-Node", "node1")
-			w.WriteHeader(http.StatusPreconditionFailed)
-			return
-		}
-		proxy.ServeHTTP(w, r)
-	})
-	if out := newShell(t, adminKey, &node{url: url}).mustRun("key", "set", "ci", "-role", "reader"); !strings.Contains(out, "reader") {
-		t.Errorf("got %q, want the new role", out)
 	}
 }
 
@@ -694,7 +666,7 @@ func TestConcurrentBatchedUndo(t *testing.T) {
 	n.put(t, ns, "z", "new")
 
 	var writes atomic.Int32
-	proxy := newWriteProxy(t, n, false, func() {
+	proxy := newWriteProxy(t, n, func() {
 		if writes.Add(1) == 2 {
 			n.put(t, ns, "z", "concurrent")
 		}
@@ -702,36 +674,5 @@ func TestConcurrentBatchedUndo(t *testing.T) {
 	code, _, stderr := newShell(t, adminKey, proxy).run("", "undo", past, "-y")
 	if got := n.get(t, ns, "z").Value; code != 1 || got != "concurrent" || !strings.Contains(stderr, "batch 2 of 2") {
 		t.Errorf("got exit code %d, %q and the value %q; want the second batch to fail", code, stderr, got)
-	}
-}
-
-// TestWriteToPreviousRelease checks that the fallback stores the same values and types as a batch.
-func TestWriteToPreviousRelease(t *testing.T) {
-	t.Parallel()
-	n := sharedNode(t)
-	proxy := newWriteProxy(t, n, true, func() {})
-	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{proxy.url}, http: http.DefaultClient}
-	want := map[string]typedValue{}
-	for _, tc := range []struct {
-		changes []change
-		fails   bool
-	}{
-		{changes: []change{{"n", new("1.50"), "number"}, {"j", new(`{"a": [1, 2]}`), "json"}, {"s", new("true"), "string"}}},
-		{changes: []change{{"d", new("2026-01-31"), "datetime"}, {"null", new("null"), "json"}}},
-		{changes: []change{{"d", new("2026-02-01"), "datetime"}, {Key: "n"}}},
-		{changes: []change{{"s/child", new("5"), "json"}}, fails: true}, // an import would delete s
-		{changes: deletions([]string{"d"})},
-	} {
-		current, _ := c.readForUpdate(t.Context(), "write-previous")
-		_, err := c.writeSettings(t.Context(), newWrite("write-previous", current, tc.changes))
-		for _, ch := range tc.changes {
-			if delete(want, ch.Key); ch.Value != nil && !tc.fails {
-				want[ch.Key] = typedValue{*ch.Value, ch.Type}
-			}
-		}
-		current, _ = c.readForUpdate(t.Context(), "write-previous")
-		if got := current.typedValues(); (err != nil) != tc.fails || !maps.Equal(got, want) {
-			t.Errorf("got %v, %v; want %v", got, err, want)
-		}
 	}
 }

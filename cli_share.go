@@ -919,7 +919,7 @@ func (c *cli) warnStillRecipient(ctx context.Context, name string) {
 	for _, s := range secrets {
 		isTheirs := slices.ContainsFunc(s.Access, func(a access) bool { return a.CanDecrypt && a.isAmong(keys) })
 		if s.has(codeUnchecked) {
-			l, _ := c.loadRecipientList(ctx, s.Namespace)
+			l, _ := c.getRecipients(ctx, s.Namespace)
 			isTheirs = containsAny(l.publicKeys(), keys)
 		}
 		if isTheirs {

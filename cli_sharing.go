@@ -23,25 +23,6 @@ func checkPatterns(list string) error {
 	return nil
 }
 
-// loadRecipientList returns the recipients of a namespace, which need not exist.
-func (c *cli) loadRecipientList(ctx context.Context, ns string) (recipientList, error) {
-	l, err := c.getRecipients(ctx, ns)
-	if !isNotFound(err) {
-		return l, err
-	}
-	// The previous release has no rules, and shows "always" only to readers of confman.names.
-	list, err := c.storedList(ctx, reference{ns: ns}, recipientsKey)
-	if err != nil {
-		return l, err
-	}
-	always, err := c.getEntry(ctx, reference{ns: namesNamespace}, alwaysRecipient)
-	l = addressBook{alwaysRecipient: always}.index().recipientsOf(ns, strings.Join(list, " "))
-	if l.isAlwaysUnknown = errors.Is(err, errForbidden); l.isAlwaysUnknown || isNotFound(err) {
-		return l, nil
-	}
-	return l, err
-}
-
 // warnAboutRecipients reports what is surprising about the recipients of a namespace, after a write
 // that stored a secret or a recipient list there.
 func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
@@ -55,8 +36,8 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	if !hasSecret && values[recipientsKey] == nil {
 		return
 	}
-	l, err := c.loadRecipientList(ctx, w.ns)
-	if err != nil || l.isAlwaysUnknown {
+	l, err := c.getRecipients(ctx, w.ns)
+	if err != nil {
 		warnf(`could not check that the recipients of %s include the public keys of "always"`, w.ns)
 		return
 	}
@@ -151,7 +132,7 @@ type ruleChange struct {
 // request returns the write. It depends on "always", which the user has reviewed.
 func (rc ruleChange) request(book addressBook) writeRequest {
 	w := book.write(rc.lists)
-	w.ifRevisions[alwaysRecipient], w.needsBatch = book[alwaysRecipient].Revision, true
+	w.ifRevisions[alwaysRecipient] = book[alwaysRecipient].Revision
 	return w
 }
 

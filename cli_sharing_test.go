@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -191,7 +190,7 @@ func TestLastRuleResetsListAfterConflict(t *testing.T) {
 	s.wantExit(0, "hunter2", "set shop -secret K")
 
 	var writes atomic.Int32
-	proxy := newWriteProxy(t, n, false, func() {
+	proxy := newWriteProxy(t, n, func() {
 		if writes.Add(1) == 2 {
 			n.put(t, "shop", recipientsKey, writer)
 		}
@@ -201,21 +200,6 @@ func TestLastRuleResetsListAfterConflict(t *testing.T) {
 	if got := n.get(t, "shop", recipientsKey).Value; got != spare {
 		t.Errorf("got the list %s, want %s", got, spare)
 	}
-}
-
-// TestAlwaysUnchecked checks the warning for a user who cannot read confman.names on a server of the
-// previous release, which has no route for recipients.
-func TestAlwaysUnchecked(t *testing.T) {
-	t.Parallel()
-	n := startCluster(t, 1, withAPIKey(sharingWriterKey, "writer", "admin", "Namespaces", []string{"shop"})).leader()
-	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/recipients") {
-			r.URL.Path = "/api/v1/unknown"
-		}
-	})
-	s := newShell(t, sharingWriterKey, proxy)
-	s.newAgeKey("key")
-	s.wantExit(0, "hunter2", "set shop -secret K", "could not check that the recipients of shop")
 }
 
 // TestBadListStopsNobodyElse stores lists that released servers accepted. The longest is beyond what

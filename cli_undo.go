@@ -372,10 +372,6 @@ func excludeExisting(w *writeRequest, keys []string, target namespaceData) {
 func (c *copyCmd) copy(ctx context.Context, w writeRequest, keys []string, target namespaceData) error {
 	w.replaceEmpty = true
 	preview, err := c.preview(ctx, w)
-	if errors.Is(err, errBadRequest) { // the previous release lacks that option
-		w.replaceEmpty = false
-		preview, err = c.preview(ctx, w)
-	}
 	if err != nil {
 		return err
 	}
@@ -403,12 +399,8 @@ func (c *copyCmd) copy(ctx context.Context, w writeRequest, keys []string, targe
 		w.keys = append(w.keys, recipientsKey)
 	}
 
-	// A server cannot copy to another key, and the previous release sees nothing to copy in identical
-	// ciphertexts.
-	own := slices.DeleteFunc(copied, func(d difference) bool {
-		isRelabelled := patch[d.Key] != nil && slices.Contains(verbatim, d)
-		return spellings[d.Key] == "" && !isRelabelled
-	})
+	// A server cannot copy to another key.
+	own := slices.DeleteFunc(copied, func(d difference) bool { return spellings[d.Key] == "" })
 	if len(own) > 0 {
 		if w, err = c.asBatch(ctx, w, own, target, spellings); err != nil {
 			return err

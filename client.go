@@ -110,10 +110,6 @@ var errUnchanged = errors.New("not modified")
 func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readOptions) (d namespaceData, _ error) {
 	for cursor := ""; ; opts.poll = nil {
 		page, version, err := c.readEntryPage(ctx, ref, cursor, opts)
-		if opts.names != nil && errors.Is(err, errBadRequest) { // the previous release cannot select keys
-			cursor, opts.names = "", nil
-			continue
-		}
 		if opts.missingOK && isNotFound(err) {
 			return namespaceData{}, nil
 		}
@@ -300,8 +296,6 @@ type writeRequest struct {
 	ifMatch     *namespaceVersion // the whole namespace
 	ifRevisions map[string]uint64 // only these keys; 0 for one that does not exist
 
-	needsBatch bool // fail if the server or its leader is of the previous release
-
 	dryRun bool
 	revert string // revert automatically after this duration
 }
@@ -412,13 +406,6 @@ func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result w
 	default:
 		result, err = c.sendBatch(ctx, w)
 	}
-	if w.isBatch() && isNotFound(err) { // the server or its leader is of the previous release
-		setsRule := func(ch change) bool { return w.ns == namesNamespace && isSharingRule(ch.Key) && ch.Value != nil }
-		if w.needsBatch || slices.ContainsFunc(w.changes, setsRule) {
-			return result, errors.New("the server is too old to enforce sharing rules; upgrade every node")
-		}
-		result, err = c.withETag(ctx, w, c.sendAsPatch)
-	}
 	if errors.Is(err, errPrecondition) {
 		err = conflictError(w.ns)
 	}
@@ -473,13 +460,14 @@ func conflictRetryPolicy(ns string) retryPolicy {
 	return policy
 }
 
-func (c *apiClient) sendBatch(ctx context.Context, w writeRequest) (_ writeResult, err error) {
+func (c *apiClient) sendBatch(ctx context.Context, w writeRequest) (result writeResult, err error) {
 	req := newRequest(http.MethodPost, "/api/v1/batch/"+url.PathEscape(w.ns))
 	req.header.Set("Content-Type", "application/json")
 	if req.body, err = w.batch(); err != nil {
 		return writeResult{}, err
 	}
-	return c.sendWrite(ctx, w, req)
+	result, err = c.sendWrite(ctx, w, req)
+	return result, c.explainMissingRoute(ctx, err)
 }
 
 // sendHistoryWrite sends an undo, a copy or a restore.
@@ -499,59 +487,6 @@ func (c *apiClient) sendHistoryWrite(ctx context.Context, w writeRequest) (_ wri
 		if req.body, err = json.Marshal(w.overrides); err != nil {
 			return writeResult{}, err
 		}
-	}
-	return c.sendWrite(ctx, w, req)
-}
-
-// sendAsPatch sends a batch to a server without the batch route, as a JSON merge patch.
-func (c *apiClient) sendAsPatch(ctx context.Context, w writeRequest) (writeResult, error) {
-	var fields []string
-	for _, ch := range w.changes {
-		value := jsontext.Value("null")
-		if ch.Value != nil {
-			value = jsonValue(typedValue{*ch.Value, ch.Type})
-			if inferType(value.Kind()) != ch.Type {
-				return c.sendAsImport(ctx, w)
-			}
-		}
-		name, _ := json.Marshal(ch.Key) // sendBatch has reported invalid UTF-8
-		fields = append(fields, string(name)+":"+string(value))
-	}
-	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}))
-	req.body = []byte("{" + strings.Join(fields, ",") + "}") // json.Marshal would reformat JSON values
-	return c.sendWrite(ctx, w, req)
-}
-
-// sendAsImport is sendAsPatch for types that JSON cannot express. An import has rules of its own, so
-// a dry run must show that it makes the same changes.
-func (c *apiClient) sendAsImport(ctx context.Context, w writeRequest) (writeResult, error) {
-	current, err := c.readForUpdate(ctx, w.ns)
-	if err != nil {
-		return writeResult{}, err
-	}
-	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}), "raw", "", "format", string(formatTyped))
-	values := map[string]typedValue{}
-	if slices.ContainsFunc(w.changes, func(ch change) bool { return ch.Value == nil }) {
-		req.method, values = http.MethodPut, current.typedValues()
-	}
-	for _, ch := range w.changes {
-		if delete(values, ch.Key); ch.Value != nil {
-			values[ch.Key] = typedValue{*ch.Value, ch.Type}
-		}
-	}
-	if req.body, err = marshalTyped(values); err != nil {
-		return writeResult{}, err
-	}
-
-	w.ifMatch = cmp.Or(w.ifMatch, &current.version)
-	preview, err := c.sendWrite(ctx, writeRequest{ifMatch: w.ifMatch, dryRun: true}, req)
-	if err != nil {
-		return preview, err
-	}
-	changes := current.withoutUnchanged(w.changes)
-	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
-	if !slices.EqualFunc(changes, preview.Items, func(ch change, d difference) bool { return ch.Key == d.Key }) {
-		return writeResult{}, errors.New("the server cannot make these changes in one write; upgrade every node")
 	}
 	return c.sendWrite(ctx, w, req)
 }
@@ -585,9 +520,10 @@ func (c *apiClient) sendWrite(ctx context.Context, w writeRequest, req apiReques
 	return result, err
 }
 
-// getRecipients returns the recipients of a namespace, or errNotFound from the previous release.
+// getRecipients returns the recipients of a namespace, which need not exist.
 func (c *apiClient) getRecipients(ctx context.Context, ns string) (recipientList, error) {
-	return decodeResponse[recipientList](c.read(ctx, newGetRequest(namespacePath(ns)+"/recipients"), linearizable))
+	l, err := decodeResponse[recipientList](c.read(ctx, newGetRequest(namespacePath(ns)+"/recipients"), linearizable))
+	return l, c.explainMissingRoute(ctx, err)
 }
 
 // listSecrets returns the readable secrets in the namespaces that match comma-separated patterns.
@@ -666,18 +602,7 @@ func (c *apiClient) listReaders(ctx context.Context, ns, by string) ([]readRecor
 		req = newGetRequest(namespacePath(ns)+"/readers", "limit", "10000")
 	}
 	req.setParam("by", by)
-	reads, gaps, err := listMerged[readRecord](ctx, c, req, allowStale)
-	if isNotFound(err) && c.predatesReaders(ctx) {
-		err = errOldServer
-	}
-	return reads, gaps, err
-}
-
-// predatesReaders reports whether the server records no readers, and knows the last use of an API
-// key only on its own node.
-func (c *apiClient) predatesReaders(ctx context.Context) bool {
-	_, err := c.do(ctx, newGetRequest("/api/v1/readers", "apiKey", "-").withConsistency(allowStale))
-	return isNotFound(err)
+	return listMerged[readRecord](ctx, c, req, allowStale)
 }
 
 // An auditQuery selects events of the audit log. Empty fields match everything.
@@ -770,14 +695,13 @@ func (c *apiClient) addAPIKey(ctx context.Context, name string, fields map[strin
 	return c.putAPIKey(ctx, name, fields, "If-None-Match", "*")
 }
 
-// updateAPIKey replaces the fields of an API key that still has the ETag. The previous release has
-// no such ETags, and can only check that the API key still exists.
+// updateAPIKey replaces the fields of an API key that still has the ETag.
 func (c *apiClient) updateAPIKey(ctx context.Context, name string, fields map[string]any, etag string) (issuedKey, error) {
-	key, err := c.putAPIKey(ctx, name, fields, "If-Match", cmp.Or(etag, "*"))
-	if failed, ok := errors.AsType[*apiError](err); ok && errors.Is(err, errPrecondition) {
-		if etag != "" && failed.code != codeAPIKeyChanged { // a follower sent the ETag, but its leader has none
-			return c.updateAPIKey(ctx, name, fields, "")
-		}
+	if etag == "" {
+		return issuedKey{}, errOldServer
+	}
+	key, err := c.putAPIKey(ctx, name, fields, "If-Match", etag)
+	if errors.Is(err, errPrecondition) {
 		err = conflictError("API key " + name)
 	}
 	return key, err
@@ -817,14 +741,28 @@ var errOldServer = errors.New("the server is too old for this version of confman
 func (c *apiClient) explainOldServer(ctx context.Context, err error) error {
 	_, responded := errors.AsType[*apiError](err)
 	mayBeUnknown := errors.Is(err, errBadRequest) || isNotFound(err) || errors.Is(err, errMethodNotAllowed) || errors.Is(err, errGone)
-	if !responded || !mayBeUnknown {
-		return err
+	if responded && mayBeUnknown && c.isOldServer(ctx) {
+		return fmt.Errorf("%w (it responded: %v)", errOldServer, err)
 	}
+	return err
+}
+
+// isOldServer reports whether the server lacks a route that the oldest supported release added.
+func (c *apiClient) isOldServer(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	probe := newGetRequest("/api/v1/namespaces", "rules-for", "probe", "limit", "1") // that release added the parameter
-	if _, probeErr := c.do(ctx, probe.withConsistency(allowStale)); errors.Is(probeErr, errBadRequest) {
-		return fmt.Errorf("%w (it responded: %v)", errOldServer, err)
+	_, err := c.do(ctx, newGetRequest("/api/v1/secrets", "namespaces", "confman.probe").withConsistency(allowStale))
+	return c.explainMissingRoute(ctx, err) == errOldServer
+}
+
+// explainMissingRoute turns "not found" from a route that never returns it into errOldServer, unless
+// the URL is wrong, so that every route is missing.
+func (c *apiClient) explainMissingRoute(ctx context.Context, err error) error {
+	if !isNotFound(err) {
+		return err
+	}
+	if _, probeErr := c.whoami(ctx); probeErr == nil || probeErr == errOldServer {
+		return errOldServer
 	}
 	return err
 }

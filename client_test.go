@@ -14,6 +14,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -203,9 +204,9 @@ func TestOldServer(t *testing.T) {
 	proxy := newNodeProxy(t, n)
 	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 		switch q := r.URL.Query(); {
-		case q.Has("rules-for"), q.Has("by"), q.Has("format"), q.Has("variable"):
+		case q.Has("variable"), q.Has("replace-empty"):
 			r.URL.RawQuery += "&unknown"
-		case strings.Contains(r.URL.Path, "/batch/"), strings.Contains(r.URL.Path, "/redact/"):
+		case regexp.MustCompile(`/batch/|/(readers|recipients|secrets)$`).MatchString(r.URL.Path):
 			r.URL.Path = "/api/v1/unknown"
 		case r.URL.Path == "/api/v1/whoami" && lacksGrants.Load():
 			w.Header().Set("Confman-Node", "node1")
@@ -220,7 +221,9 @@ func TestOldServer(t *testing.T) {
 	})
 	s := newShell(t, adminKey, &node{url: url})
 	s.writeText(ns+".env", "A=2\n")
-	for _, line := range []string{"status", "log -by ana", "redact -y NS A", "set NS -type json A=2", "apply -y NS.env"} {
+	for _, line := range []string{
+		"status", "key", "readers NS", "secrets", "share NS", "set NS A=2", "rm NS A", "copy -y NS NS-copy", "apply -y NS.env",
+	} {
 		code, _, stderr := s.run("", strings.Fields(strings.ReplaceAll(line, "NS", ns))...)
 		if code != 1 || strings.Count(stderr, "upgrade") != 1 {
 			t.Errorf("%s: got exit code %d and %q, want advice to upgrade", line, code, stderr)
@@ -230,6 +233,9 @@ func TestOldServer(t *testing.T) {
 	s.mustFail(1, "upgrade", "unshare", "*", "ana")
 	if _, _, stderr := newShell(t, adminKey, n).run("", "get", ns, "B"); strings.Contains(stderr, "upgrade") {
 		t.Errorf("got %q from a current server", stderr)
+	}
+	if _, _, stderr := newShell(t, adminKey, &node{url: n.url + "/wrong"}).run("", "set", ns, "A=2"); strings.Contains(stderr, "upgrade") {
+		t.Errorf("got %q for a wrong URL", stderr)
 	}
 }
 

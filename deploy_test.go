@@ -786,19 +786,24 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	}
 }
 
-// TestUpgradeFromOlderRelease checks that a node refuses peers from before previousRelease and says
-// what to do, and that the cluster works once all nodes run this version on their data.
+// TestUpgradeFromOlderRelease checks that the CLI and a node refuse nodes from before previousRelease
+// and say what to do, and that the cluster works once all nodes run this version on their data.
 func TestUpgradeFromOlderRelease(t *testing.T) {
 	t.Parallel()
-	older := releaseBinary(t, "bdc5ab5")
+	older := releaseBinary(t, "0705d5a")
 	c := newCluster(t, 3, fastElections)
-	c.expectedErrors = []string{"level=ERROR"} // that release logs Raft's warnings as errors
+	c.expectedErrors = []string{"level=ERROR"} // both versions report the refused connections
 	for _, n := range c.nodes {
 		n.exe = older
 	}
 	c.start()
 	want := c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
+	s := newShell(t, adminKey, c.nodes[0])
+	public := s.newAgeKey("key")
+	for _, line := range []string{"set app k=w", "rm -y app", "copy -y app web", "key", "readers app", "share -always -y app ana " + public} {
+		s.wantExit(1, "", line, "too old")
+	}
 
 	upgraded := c.nodes[0]
 	upgraded.stop()
@@ -816,7 +821,7 @@ func TestUpgradeFromOlderRelease(t *testing.T) {
 }
 
 // previousRelease is the oldest commit whose nodes and servers this version works with.
-const previousRelease = "0705d5a"
+const previousRelease = "3d21f5b"
 
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map
@@ -844,50 +849,21 @@ func releaseBinary(t *testing.T, commit string) string {
 	return exe
 }
 
-// TestSharingRulesNeedUpgrade checks that no rule is stored while a node could ignore it, and that
-// the previous release cannot return afterwards.
-func TestSharingRulesNeedUpgrade(t *testing.T) {
+// TestSharingRulesAndOlderRelease checks that the client of the last release without sharing rules
+// still works once there is one, and that its server cannot return.
+func TestSharingRulesAndOlderRelease(t *testing.T) {
 	t.Parallel()
-	previous := releaseBinary(t, previousRelease)
-	c := newCluster(t, 3, fastElections)
-	for _, n := range c.nodes {
-		n.exe = previous
-	}
-	c.start()
-	old, others := c.roles()
-	s := newShell(t, adminKey, old)
+	older := releaseBinary(t, "0705d5a")
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
 	public := s.newAgeKey("key")
 	s.wantExit(0, "hunter2", "set shop -secret K")
-	s.wantExit(1, "", "secrets", "upgrade")
-	wantRefused := func(through *node, patterns ...string) {
-		t.Helper()
-		s.env = append(s.env, "CONFMAN_URL="+through.url)
-		for _, pattern := range patterns {
-			s.wantExit(1, "", "share -always -y "+pattern+" ana "+public, "upgrade")
-		}
-		s.wantExit(1, `{"...rule/shop/ana":"`+public+`"}`, "set confman.names", "upgrade")
-		s.wantExit(1, "", "get confman.names", "no namespace")
-	}
-	upgrade := func(n *node) {
-		n.stop()
-		n.exe = ""
-		n.start()
-		c.waitReady()
-	}
-	wantRefused(old, "shop", "*")
-	upgrade(others[0])
-	upgrade(others[1])
-	s.wantExit(0, "", "node leader "+old.id)
-	wantRefused(others[0], "shop", "*") // an old leader behind a new follower
-	s.wantExit(0, "", "node leader "+others[0].id)
-	wantRefused(others[0], "shop") // an old follower
-	upgrade(old)
 	s.wantExit(0, "", "share -always -y shop ana "+public)
 
-	// The previous release's client reads the new labels, and writes while its list is current.
+	// The client reads the new labels, and writes while its list is current.
 	oldClient := func(args ...string) (string, error) {
 		cmd := s.command(args...)
-		cmd.Path = previous
+		cmd.Path = older
 		out, err := cmd.CombinedOutput()
 		return string(out), err
 	}
@@ -901,13 +877,12 @@ func TestSharingRulesNeedUpgrade(t *testing.T) {
 		t.Errorf("old client: share: %q, %v", out, err)
 	}
 
-	c.converge()
-	old.stop()
-	cmd := exec.Command(previous, old.args...)
-	cmd.Dir = old.cwd
+	n.stop()
+	cmd := exec.Command(older, n.args...)
+	cmd.Dir = n.cwd
 	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "newer version") {
 		t.Errorf("downgrade: got %v, %s", err, out)
 	}
-	old.start()
-	c.waitReady()
+	n.start()
+	n.waitForStatus(t, http.StatusOK, "ready")
 }

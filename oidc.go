@@ -149,7 +149,6 @@ func (a *authenticator) loginCallback(c *request) error {
 		GroupsOmitted: slices.Contains(claimNames, "groups") && claims.hasOverage("groups"),
 		Revision:      rev,
 	}
-	login.HasIssuerClaims = true
 	// A refused user must also lose the grants of earlier sessions. Only the leader can store that,
 	// so they get a code that matches nothing, and are refused when they redeem it.
 	if login.loginProof, err = proveLogin(ring, i.issuerConfig, claims); err != nil && !ring.hasGrantedSession(login) {
@@ -274,7 +273,6 @@ type loginResult struct {
 	Revision      uint64 `json:"r"`          // applied before the provider was contacted
 
 	loginProof
-	HasIssuerClaims bool `json:"c,omitzero"` // always set; without it, 0705d5a would not check them
 }
 
 // sessionExpiry returns when the login's session expires. The fraction of a second distinguishes it

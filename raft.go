@@ -354,8 +354,8 @@ func outcomeUnknown(reason string, cause error) error {
 // checkOpSupported returns an error if a member is too old to apply op and would exit on it. Once
 // the store has the op's format, old binaries cannot run anyway, and the check is skipped.
 //
-// Every member must respond. The ops of formats 1 and 2 need no check, because every peer that
-// historyGuard admits knows them, and a login must work while a node is down.
+// Every member must respond. The ops of formats 1 and 2 are exempt, because a login must work while a
+// node is down, and every peer that historyGuard admits knows them.
 func (n *raftNode) checkOpSupported(op opName) error {
 	need := ops[op].format
 	if need <= 2 {

@@ -188,10 +188,12 @@ func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID)
 }
 
 // TestOlderPeer checks that peers are asked about a new op only until it is first applied, that a
-// login never waits for them, and that a peer from before format 3 is refused.
+// login never waits for them, and that a peer from before format 4 is refused.
 func TestOlderPeer(t *testing.T) {
 	t.Parallel()
-	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) }))
+	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Write([]byte(`{"knows":["grant","login","redact"]}`))
+	}))
 	defer older.Close()
 	w := newTestStore(t, t.TempDir())
 	n := newReadOnlyServer(w).node
@@ -209,11 +211,11 @@ func TestOlderPeer(t *testing.T) {
 	if err := n.checkOpSupported(opLogin); err != nil {
 		t.Errorf("a login: got %v, want nil", err)
 	}
-	if err := n.checkOpSupported(opRedact); !errors.Is(err, errConflict) {
+	if err := n.checkOpSupported(opShare); !errors.Is(err, errConflict) {
 		t.Errorf("an op of a later format: got %v, want errConflict", err)
 	}
-	w.apply(&command{Op: opRedact, NS: "app", Redact: &redactRequest{}})
-	if err := n.checkOpSupported(opRedact); err != nil {
+	w.apply(&command{Op: opShare})
+	if err := n.checkOpSupported(opShare); err != nil {
 		t.Errorf("after the format upgrade: got %v, want nil", err)
 	}
 }

@@ -171,8 +171,6 @@ type recipientList struct {
 	Managed    bool        `json:"managed"`
 	Recipients []recipient `json:"recipients"` // of new secrets
 	Always     []string    `json:"always"`     // the public keys of "always", recipients or not
-
-	isAlwaysUnknown bool // only for a client of the previous release's server
 }
 
 type recipient struct {

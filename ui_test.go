@@ -2153,7 +2153,6 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 		{`return page504()`, "five", "was not saved"},
 		{`return new Response('<h1>Sign in</h1>', {status: 403})`, "six", "returned 403"},
 		{`return new Response('', {status: 431})`, "six", "Too many settings for one request"},
-		{`return real(url.replace('/batch/', '/unknown-to-older-nodes/'), init)`, "seven", "Finish the upgrade"},
 	} {
 		p.evalString(`window.proxy = async (url, init) => { ` + step.proxy + ` }, 0`)
 		p.fill("Value", step.value)
@@ -2285,13 +2284,6 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.fill("Settings to import", `{"late":"hunter4"}`)
 	p.waitText("kept the existing secrets late; to replace one, enter its value and select it")
 	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
-	p.evalString(`window.real = fetch, window.fetch = async (url, init) => { // an older leader sends no codes
-		const response = await real(url, init)
-		return url.includes('dry-run') ? Response.json({...await response.json(), codedNotes: undefined}, response) : response
-	}, 0`)
-	p.fill("Settings to import", `{"late":"hunter4","fresh":1}`)
-	p.waitText("1 new setting")
-	p.waitFor(`window.fetch = real, !JSON.stringify({...sessionStorage}).includes('hunter')`)
 	p.fill("Settings to import", "\ufeffSMTP_PASSWORD=hunter4\n#OLD_PASSWORD=hunter4\ndb:password=hunter4\n")
 	p.waitFor(`[...document.querySelectorAll('.secret-picker input')].map(box => box.checked).join() === 'true,true'`)
 	var lines strings.Builder

@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -217,16 +216,6 @@ func TestReaders(t *testing.T) {
 	}
 
 	s.mustFail(1, "no namespace", "readers", "none")
-	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r.URL.Path = strings.Replace(r.URL.Path, "readers", "unknown", 1)
-		newNodeProxy(t, c.nodes[0]).ServeHTTP(w, r)
-	}))
-	defer old.Close()
-	oldShell := newShell(t, adminKey, &node{url: old.URL})
-	oldShell.mustFail(1, "upgrade", "readers", "shop")
-	if _, out, _ := oldShell.run("", "key"); len(found(out, `(?m)^(Service) .* unknown$`)) != 1 {
-		t.Errorf("key printed %q for an older server, want an unknown last use", out)
-	}
 
 	// A node that is down is named, and one whose file is damaged starts and reports the loss.
 	damaged := c.nodes[2]

@@ -71,11 +71,6 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
     throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }
   if (status === 401) emit('unauthorized', body.detail)
-  if (status === 404 && request.path.startsWith('/batch/')) {
-    throw problem({
-      ...body, detail: 'The leader or this node runs an older version. Finish the upgrade, then save again',
-    })
-  }
   if (!ok) throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
   return {status, headers: response.headers, body}
 }

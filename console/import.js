@@ -223,10 +223,7 @@ export async function importView({ns}, signal) {
       const {result} = await dryRun() ?? {}
       if (!isCurrent()) return
       const {items} = result, notes = notesOf(result)
-      // An older leader does not report the secrets that it keeps, so any known secret counts.
-      const hasSecrets = knownSecrets.get(target.value.trim()).size > 0
-      saveDraft(hasSecrets || secrets.keys.length > 0 || keepsSecrets(result) ||
-        items.some(({from}) => isSealed(from?.value)))
+      saveDraft(secrets.keys.length > 0 || keepsSecrets(result) || items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
       const summary = [
         `${count(created, 'new setting')}, ${items.length - created - deleted} changed`,

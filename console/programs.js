@@ -6,7 +6,7 @@ import {state} from './state.js'
 
 /**
  * Returns the instances that use a namespace (items) and the nodes whose instances could not be
- * listed (unreadNodes). It throws if the request fails, as it does on an older node.
+ * listed (unreadNodes). It throws if the request fails.
  */
 export async function loadPrograms(ns) {
   if (!state.namespaces.has(ns)) return {items: []}

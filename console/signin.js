@@ -65,7 +65,7 @@ export async function signOut() {
   location.reload() // stops all authenticated requests
 }
 
-/** Fills box with a button for each SSO provider. Older nodes do not support SSO. */
+/** Fills box with a button for each SSO provider. */
 async function listProviders(box) {
   const response = await send({path: '/login'}, quiet).catch(() => null)
   fill(box, response?.body.issuers.map(name => button('Sign in with ' + name, () => startSSO(response.body.url, name))))

@@ -92,8 +92,8 @@ export function watchUser() {
   return () => userChanges !== start
 }
 
-/** Returns the API key's grants, highest first. An older node reports only the highest. */
-const grants = () => state.me.grants || (state.me.role ? [state.me] : [])
+/** Returns the API key's grants, highest first. */
+const grants = () => state.me.grants ?? []
 const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
 export const canRead = ns => grants().some(grant => covers(grant, ns))
 export const canWrite = ns => grants().some(grant => grant.role === 'admin' && covers(grant, ns))
