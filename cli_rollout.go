@@ -362,7 +362,8 @@ func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts [
 // judge combines the leader's verdicts on -rolling groups with the reports of other programs.
 // hasVerdicts is false for a server of the previous release.
 func (rel release) judge(programs []runningProgram, unread []string, verdicts rolloutList, hasVerdicts bool) rollout {
-	lacksVerdict := hasVerdicts && !verdicts.Known && slices.ContainsFunc(slices.Concat(rel.before, programs), runningProgram.isRolling)
+	isEarly := hasVerdicts && !verdicts.Known
+	lacksVerdict := isEarly && slices.ContainsFunc(slices.Concat(rel.before, programs), runningProgram.isRolling)
 	others := func(all []runningProgram) []runningProgram {
 		return slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool {
 			isMember := func(g rolloutVerdict) bool { return g.Actor == p.Actor && strings.HasPrefix(p.ID, g.IDPrefix) }
@@ -370,7 +371,7 @@ func (rel release) judge(programs []runningProgram, unread []string, verdicts ro
 		})
 	}
 	r := newRollout(others(programs), others(rel.before), rel.revision)
-	r.groups, r.lacksVerdict, r.unreadNodes = verdicts.Items, lacksVerdict, unread
+	r.groups, r.isEarly, r.lacksVerdict, r.unreadNodes = verdicts.Items, isEarly, lacksVerdict, unread
 	if len(r.groups) > 0 && r.total() == 0 { // the leader hears from every instance
 		r.unreadNodes, r.ignoredNodes = nil, unread
 	}
@@ -386,7 +387,8 @@ func (rel release) judge(programs []runningProgram, unread []string, verdicts ro
 // testdata/rollouts.json tests both.
 type rollout struct {
 	groups       []rolloutVerdict // their instances are in none of the lists
-	lacksVerdict bool             // there are groups, but no leader that knows them
+	isEarly      bool             // no leader has had time to hear from every group
+	lacksVerdict bool             // and the reports show that there are some
 	replacedIn   uint64           // set if a program runs this later revision, which has overwritten the change
 
 	running      []runningProgram // have passed probation with the revision
@@ -486,7 +488,7 @@ func (r rollout) isPending() bool {
 // isInProgress reports whether a program may still pick up the revision before the deadline.
 func (r rollout) isInProgress(deadline time.Time) bool {
 	dueInTime := func(p runningProgram) bool { return p.Until == nil || !p.Until.After(deadline) }
-	return r.isPending() || r.groupsWith(changeInconclusive) != nil || slices.ContainsFunc(r.waiting, dueInTime)
+	return r.isEarly || r.isPending() || r.groupsWith(changeInconclusive) != nil || slices.ContainsFunc(r.waiting, dueInTime)
 }
 
 // isHarmful reports whether the change took down something that was healthy. A program that seems
@@ -521,8 +523,11 @@ func (r rollout) progress() string {
 func (r rollout) failure() string {
 	var reasons []string
 	if r.hasFailed() { // the wait may have ended early, so the other programs prove nothing
+		isRolledBack := slices.ContainsFunc(r.groupsWith(changeFailed), func(g rolloutVerdict) bool {
+			return slices.ContainsFunc(g.Layers, func(l layerVerdict) bool { return l.RolledBackIn != 0 })
+		})
 		for _, g := range r.groupsWith(changeFailed) {
-			reasons = append(reasons, g.describeFailure())
+			reasons = append(reasons, g.describeFailure(isRolledBack))
 		}
 		if r.failed != nil {
 			reasons = append(reasons, labelPrograms("already failing before the change", withPIDs(r.ailing))...)
@@ -563,8 +568,8 @@ func (r rollout) failure() string {
 }
 
 // describeFailure describes the last failure of a group, which a later rollout may have followed.
-func (v rolloutVerdict) describeFailure() string {
-	if v.State == rolloutFailed && v.Reason == v.LastFailure {
+func (v rolloutVerdict) describeFailure(isRolledBack bool) string {
+	if v.State == rolloutFailed && !isRolledBack {
 		if !slices.ContainsFunc(v.Layers, func(l layerVerdict) bool { return l.RollsBack }) {
 			v.Kept = "" // nobody expects the leader to
 		}

@@ -116,6 +116,17 @@ func TestRolloutFailure(t *testing.T) {
 	}
 }
 
+// TestWaitOutlastsWarmUp checks that -wait does not conclude from a new leader that nothing is running.
+func TestWaitOutlastsWarmUp(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ hasVerdicts, isKnown, want bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
+		r := release{ns: "web", revision: 2}.judge(nil, nil, rolloutList{Known: test.isKnown}, test.hasVerdicts)
+		if r.isInProgress(time.Now()) != test.want || r.failure() != "" {
+			t.Errorf("%+v: got %+v", test, r)
+		}
+	}
+}
+
 // TestRollbackRestoresPassedValue checks that the second of two bad changes does not restore the first.
 func TestRollbackRestoresPassedValue(t *testing.T) {
 	t.Parallel()

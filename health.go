@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -306,9 +307,12 @@ const slowRequest = 100 * time.Millisecond
 // Unauthenticated and rejected requests drop to Debug after the first few from an address, so that
 // they cannot flood the log.
 func (c *request) logLevel(err error, took time.Duration) slog.Level {
-	throttle := c.caller.principal == "" || c.isCheckIn()
+	if c.isCheckIn() && (err == nil || errors.Is(err, errNotLeader) || asProblem(err).kind.status > errInternal.status) {
+		return slog.LevelDebug
+	}
+	throttle := c.caller.principal == ""
 	if err == nil {
-		if c.isCheckIn() || !c.isWrite() && (took <= slowRequest || c.untimed) {
+		if !c.isWrite() && (took <= slowRequest || c.untimed) {
 			return slog.LevelDebug
 		}
 	} else {

@@ -76,7 +76,7 @@ type instanceStatus struct {
 	Running  revisions      `json:"running,omitzero"` // nil until it has chosen its first settings
 	Health   instanceHealth `json:"health"`
 	Since    int64          `json:"since,omitzero"`    // when Health was set
-	MissedAt int64          `json:"missedAt,omitzero"` // its last failed probe with settings not on trial
+	MissedAt int64          `json:"missedAt,omitzero"` // its last failed probe, unless it was trying a change
 	Unprobed bool           `json:"unprobed,omitzero"` // it has no -probe
 
 	Turn       revisions `json:"turn,omitzero"`       // a turn that it was granted and has yet to take
@@ -86,6 +86,7 @@ type instanceStatus struct {
 	Behind     bool      `json:"behind,omitzero"`     // it cannot run with the group's last good settings
 
 	Tried      revisions    `json:"tried,omitzero"`      // the settings that it failed with
+	FailedAt   int64        `json:"failedAt,omitzero"`   // when it did
 	Outcome    trialOutcome `json:"outcome,omitzero"`    // of Tried
 	Rejections int          `json:"rejections,omitzero"` // how often Tried has had that outcome
 	Recoveries int          `json:"recoveries,omitzero"` // likewise
@@ -410,23 +411,26 @@ func (g *rolloutGroup) count(match func(*groupMember) bool) (n int) {
 
 // judgeMembers draws conclusions from the status of each member.
 func (g *rolloutGroup) judgeMembers(now time.Time) {
-	// A witness has been healthy without the change. It shows that the dependencies work.
-	var witness *groupMember
-	var lastMiss time.Time
+	// An instance that has stayed healthy is a witness that the dependencies work.
+	witnessedSince, lastMiss := now, time.Time{}
 	hasSteadyMember := false
 	for _, m := range g.members {
 		if g.Good == nil && m.Health == healthOK {
 			g.Good = m.Running
 		}
-		if m.MissedAt > 0 && !m.hasOwnFault && m.time(m.MissedAt).After(lastMiss) {
+		if m.MissedAt > 0 && !m.OnTrial && !m.hasOwnFault && m.time(m.MissedAt).After(lastMiss) {
 			lastMiss = m.time(m.MissedAt)
 		}
 		if now.Sub(m.heardAt) > memberOverdue || m.Behind {
 			continue
 		}
 		hasSteadyMember = hasSteadyMember || m.isSteadySince(now.Add(-ownFaultPeriod))
-		if !m.OnTrial && m.Health == healthOK && (witness == nil || m.time(m.Since).Before(witness.time(witness.Since))) {
-			witness = m
+		since := m.time(m.Since)
+		if m.MissedAt > m.Since {
+			since = m.time(m.MissedAt).Add(ownFaultPeriod)
+		}
+		if m.Health == healthOK && since.Before(witnessedSince) {
+			witnessedSince = since
 		}
 	}
 
@@ -443,7 +447,7 @@ func (g *rolloutGroup) judgeMembers(now time.Time) {
 			continue
 		}
 		turnAt := m.time(m.TurnAt)
-		lacksWitness := len(g.members) > 1 && (witness == nil || !witness.time(witness.Since).Before(turnAt))
+		lacksWitness := len(g.members) > 1 && !witnessedSince.Before(m.time(m.FailedAt))
 		m.isDoubted = m.isDoubted || m.WasFailing || lacksWitness || lastMiss.After(turnAt)
 		if g.isBlocking(m) && g.hasRejected(m) && g.Halt != haltRejection {
 			g.reject(m, m.name+" failed: "+m.Reason)
@@ -603,8 +607,10 @@ func (g *rolloutGroup) verdict() (rolloutState, string) {
 		return g.hasFailed(m) && (m.Health == healthFailing || m.Outcome == trialUnclear) && (!g.isOpen() || g.isBlocking(m))
 	}
 	switch {
-	case g.Halt == haltRejection, g.Halt == haltLoss && len(g.members) == 0:
+	case g.Halt == haltRejection:
 		return rolloutFailed, g.Failure.Reason
+	case g.Halt == haltLoss && len(g.members) == 0:
+		return rolloutFailed, g.Failure.Reason + "; no instance remains, so start one, change one of these keys, or wait an hour"
 	case g.Halt == haltLoss:
 		return rolloutPaused, g.Failure.Reason + "; start or restart an instance to try again"
 	case g.isOpen() && len(g.members) > 0 && g.count(g.isExcused) == len(g.members):

@@ -40,7 +40,10 @@ type rolloutTable struct {
 }
 
 // A groupKey identifies a group.
-type groupKey struct{ actor, command, layers string }
+type groupKey struct {
+	actor, command string
+	layers         string // separated by newlines, because a time may contain a comma
+}
 
 // A trackedGroup is a group in a rolloutTable.
 type trackedGroup struct {
@@ -128,7 +131,7 @@ func (n *raftNode) decideRollout(g *trackedGroup, since time.Time) {
 		g.failed, _ = inView(n.store, g.failedChanges)
 		g.logged = g.reason
 		n.log.Warn("rollout has stopped", "state", g.state, "principal", g.key.actor, "command", g.key.command,
-			"layers", g.key.layers, "changes", g.describe().failedChanges(), "reason", g.reason)
+			"layers", g.layers.String(), "changes", g.describe().failedChanges(), "reason", g.reason)
 	} else if !g.state.needsAttention() && g.Halt == "" && g.find(g.hasFailed) == nil {
 		g.logged = ""
 	}
@@ -202,7 +205,7 @@ func (s *server) checkIn(c *request) error {
 	if err != nil {
 		return err
 	}
-	g, since, err := s.node.joinGroup(groupKey{c.caller.principal, in.Command, layers.String()}, layers, in.ID)
+	g, since, err := s.node.joinGroup(groupKey{c.caller.principal, in.Command, strings.Join(in.Layers, "\n")}, layers, in.ID)
 	if err != nil {
 		return err
 	}
@@ -211,22 +214,27 @@ func (s *server) checkIn(c *request) error {
 		isApp = append(isApp, c.caller.isApp(ref.ns))
 	}
 
-	g.mu.Lock()
-	if in.Running == nil && g.find(func(m *groupMember) bool { return m.exit == "" }) == nil {
-		s.node.decideRollout(g, since) // it starts an empty group, so the timer's decision is too old
-		g.forgetIfChangedWhileEmpty()
-	}
-	response := g.checkIn(in, isApp, s.store.applied().Revision, time.Now())
-	mustRollBack := g.needsRollback() && !g.isRollingBack
-	g.isRollingBack = g.isRollingBack || mustRollBack
-	record := g.groupRecord
-	g.mu.Unlock()
-
-	if mustRollBack {
-		s.rollBackRejected(c, g, record)
+	response, rejected := s.node.checkIn(g, in, isApp, since)
+	if rejected != nil {
+		s.rollBackRejected(c, g, *rejected)
 	}
 	c.setRevision(s.store.applied().Revision) // a follower responds once it has the target
 	return c.sendJSON(http.StatusOK, response)
+}
+
+// checkIn passes a check-in to its group. If it returns a record, the caller must roll that back.
+func (n *raftNode) checkIn(g *trackedGroup, in checkIn, isApp []bool, since time.Time) (_ checkInResponse, rejected *groupRecord) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if in.Running == nil && g.find(func(m *groupMember) bool { return m.exit == "" }) == nil {
+		n.decideRollout(g, since) // it starts an empty group, so the timer's decision is too old
+		g.forgetIfChangedWhileEmpty()
+	}
+	response := g.checkIn(in, isApp, n.store.applied().Revision, time.Now())
+	if g.needsRollback() && !g.isRollingBack {
+		g.isRollingBack, rejected = true, new(g.groupRecord)
+	}
+	return response, rejected
 }
 
 // isCheckIn reports whether the request is the one POST that changes nothing by itself. It is sent
@@ -250,6 +258,9 @@ func (c *request) parseCheckIn() (in checkIn, layers references, _ error) {
 	}
 	for _, text := range in.Layers {
 		ref, err := parseReference(text)
+		if err == nil && ref.isPast() {
+			_, _, err = parseWhen(ref.when, c.start)
+		}
 		if err != nil {
 			return in, nil, err
 		}

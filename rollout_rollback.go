@@ -35,7 +35,7 @@ func (s *server) rollBackRejected(c *request, g *trackedGroup, r groupRecord) {
 	defer g.mu.Unlock()
 	g.isRollingBack = false
 
-	log := s.log.With("principal", g.key.actor, "command", g.key.command, "layers", g.key.layers)
+	log := s.log.With("principal", g.key.actor, "command", g.key.command, "layers", g.layers.String())
 	kept, isKept := errors.AsType[keptError](err)
 	switch {
 	case err == nil:
@@ -130,7 +130,10 @@ func (v *view) rollbackChanges(ns string, good, rejected uint64, now time.Time) 
 		}
 	}
 
-	lastWrite := lastWrites(writes)
+	lastWrite, firstWrite := lastWrites(writes), map[string]*event{}
+	for _, e := range writes {
+		firstWrite[e.Key] = e
+	}
 	isCurrent := map[uint64]bool{} // by revision: its keys have not been written since
 	var restored []change
 	for _, ch := range changes {
@@ -142,7 +145,11 @@ func (v *view) rollbackChanges(ns string, good, rejected uint64, now time.Time) 
 		if isCurrent[e.Revision] = keyIsCurrent; !keyIsCurrent {
 			continue
 		}
-		if err := v.checkRestorable(e, ch, good); err != nil {
+		// The first write would have discarded the very value that is to be restored.
+		if isRollback(e) || isRollback(firstWrite[ch.Key]) {
+			return nil, keptError("it was itself a rollback or a scheduled revert")
+		}
+		if err := v.checkRestorable(ns, ch, good); err != nil {
 			return nil, err
 		}
 		restored = append(restored, ch)
@@ -150,17 +157,19 @@ func (v *view) rollbackChanges(ns string, good, rejected uint64, now time.Time) 
 	return restored, nil
 }
 
-// checkRestorable returns why ch must not restore the value that a key had at revision good. e is
-// the key's last write.
-func (v *view) checkRestorable(e *event, ch change, good uint64) error {
-	current := v.valueOrEmpty(e.Namespace, e.Key)
-	past, err := v.recordAt(e.Namespace, e.Key, good)
+// isRollback reports whether an event is part of a rollback or of a scheduled revert.
+func isRollback(e *event) bool {
+	return e.Actor == internalActor || strings.HasPrefix(e.Comment, rollbackComment)
+}
+
+// checkRestorable returns why ch must not restore the value that a key had at revision good.
+func (v *view) checkRestorable(ns string, ch change, good uint64) error {
+	current := v.valueOrEmpty(ns, ch.Key)
+	past, err := v.recordAt(ns, ch.Key, good)
 	switch {
 	case err != nil:
 		return err
-	case e.Actor == internalActor || strings.HasPrefix(e.Comment, rollbackComment):
-		return keptError("it was itself a rollback or a scheduled revert")
-	case past != nil && v.revert(past.rev).covers(e.Key):
+	case past != nil && v.revert(past.rev).covers(ch.Key):
 		return keptError("a last good value is temporary")
 	case ch.Value == nil || !isEncrypted(current):
 		return nil

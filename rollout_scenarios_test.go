@@ -90,6 +90,13 @@ var simScenarios = []struct {
 		s.wantPassed("good A")
 		s.want(len(s.live()) == 5, "no instance to exit")
 	}},
+	{"an instance on trial is a witness too", 2, false, func(s simScript) {
+		value, first := s.change(valueGood), s.nextTurn()
+		second := s.nextTurn()
+		second.failsIf = func() bool { return second.values["A"] == value }
+		s.wantState(rolloutFailed)
+		s.want(first.status.Rejections == 0 && second.status.Rejections == 1, "no second attempt")
+	}},
 	{"after a pass, failures must be consecutive", 9, true, func(s simScript) {
 		value, first := s.change(valueGood), s.nextTurn()
 		first.failsIf = func() bool { return first.probes > probeStreak && first.probes%2 == 0 }
@@ -232,6 +239,15 @@ var simScenarios = []struct {
 		s.stopAll()
 		s.set("B", valueGood)
 		s.want(s.join(s.simGroup, nil).values["A"] == "good A", "a start with the last good settings")
+	}},
+
+	{"a group that has died does not fail a later change", 1, false, func(s simScript) {
+		s.change(valueKiller)
+		killer := s.revision()
+		s.wantState(rolloutFailed)
+		s.set("B", valueGood)
+		s.wantState(rolloutFailed)
+		s.want(s.leader.outcome(1, killer, 0) == changeFailed && s.leader.outcome(1, s.revision(), 0) == changePartial, "only the first failed")
 	}},
 
 	// Later writes.

@@ -236,6 +236,9 @@ func TestRollbackChanges(t *testing.T) {
 	check("web", good, rejected, 0, "some of its keys")
 
 	check("api", write("api", "ana", "A", "1"), write("api", internalActor, "A", "2"), 0, "scheduled revert")
+	expired := write("db", "ana", "A", "temporary")
+	write("db", internalActor, "A", "1")
+	check("db", expired, write("db", "ana", "A", "2"), 0, "scheduled revert")
 	check(namesNamespace, write(namesNamespace, "ana", "bob", "1"), write(namesNamespace, "ana", "bob", "2"), 0, "who can decrypt")
 }
 
@@ -283,6 +286,26 @@ func TestRolloutLayers(t *testing.T) {
 	if slices.Contains(failure.RolledBackIn, 0) || n.get(t, "common", "A").Value != "good" || n.get(t, "web", "A").Value != "good" {
 		t.Errorf("got %+v, want both layers rolled back", failure)
 	}
+}
+
+// TestRolloutOfDeletion checks that the deletion of a layer is named as the change that has failed.
+func TestRolloutOfDeletion(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rejected-deletion"
+	n.put(t, ns, "A", "good")
+	p := playInstance(t, n, n.addKey(t, ns, "app", ns), ns)
+	newShell(t, adminKey, n).mustRun("rm", ns, "-y")
+	p.until(func(r groupRecord) bool {
+		p.in.Tried, p.in.Outcome = r.Target, trialUnclear
+		return r.Target.is(revisions{0})
+	})
+	p.reject(revisions{0})
+	eventually(t, waitTimeout, func() error {
+		if text := fmt.Sprint(n.rollouts(t, adminKey, "namespace="+ns).Items); !strings.Contains(text, "by ops@test (A)") || !strings.Contains(text, "deleted") {
+			return fmt.Errorf("got %s, want the deletion named and kept", text)
+		}
+		return nil
+	})
 }
 
 // TestAppRoleNeedsEveryNode checks that the first API key with the role app waits for all nodes.

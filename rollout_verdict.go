@@ -6,6 +6,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -18,7 +19,7 @@ import (
 // A rolloutList is the response of GET /api/v1/rollouts.
 type rolloutList struct {
 	Items []rolloutVerdict `json:"items"`
-	Known bool             `json:"known"` // false without a leader, or if it is new or of an older release
+	Known bool             `json:"known"` // false without a leader, or if it is new
 
 	// ReplacedIn is the first revision that changed a key which the one in ?revision had written.
 	ReplacedIn uint64 `json:"replacedIn,omitzero"`
@@ -70,7 +71,7 @@ const (
 	changePassed       changeOutcome = "passed"
 	changeFailed       changeOutcome = "failed"
 	changeReplaced     changeOutcome = "replaced"     // it was overwritten before it had passed
-	changePartial      changeOutcome = "partial"      // it has passed, except on instances with faults of their own
+	changePartial      changeOutcome = "partial"      // it is missing only where instances were failing before
 	changeInconclusive changeOutcome = "inconclusive" // pending, and tried only by instances that were failing before
 )
 
@@ -94,7 +95,9 @@ func (s *server) listRollouts(c *request) error {
 		c.untimed = true // an unreachable leader delays the response
 		query := url.Values{"namespace": {ns}, "revision": {strconv.FormatUint(revision, 10)}}
 		rpc := peerRequest{id: leader, path: "/rollouts?" + query.Encode(), timeout: rpcTimeout}
-		if s.node.network.send(c.r.Context(), rpc, &list) != nil {
+		if err := s.node.network.send(c.r.Context(), rpc, &list); errors.Is(err, errUnknownRPC) {
+			return errNotFound.errorf("the leader is too old to coordinate rollouts; upgrade every node")
+		} else if err != nil {
 			list = rolloutList{}
 		}
 	} else if list, err = s.node.listRollouts(ns, revision); err != nil {
@@ -170,8 +173,10 @@ func (g *rolloutGroup) outcome(layer int, revision, replacedIn uint64) changeOut
 		switch {
 		case g.Failure.RollbackDue && len(g.members) > 0: // so that the verdict can include the rollback
 			return changePending
-		case isRejected || g.state == rolloutFailed && includes(g.Target):
+		case isRejected || g.state == rolloutFailed && includes(g.Culprit):
 			return changeFailed
+		case g.state == rolloutFailed && includes(g.Target): // it had lost its instances before
+			return changePartial
 		case g.Halt == "" && g.find(isAiling) != nil && g.count(isAiling) == g.count(g.isExposed):
 			return changeInconclusive
 		}
@@ -235,6 +240,9 @@ func (g *trackedGroup) failedChanges(v *view) [][]failedChange {
 		good, last := g.goodRevision(i), g.Target[i]
 		if g.Culprit != nil {
 			last = g.Culprit[i]
+		}
+		if last == 0 && g.Good[i] != 0 { // it has been deleted
+			last = v.appliedState().Revision
 		}
 		writes, _ := v.writesBetween(ref.ns, good, last) // fails if the layer has not changed
 		lastWrite := lastWrites(writes)

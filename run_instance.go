@@ -224,12 +224,14 @@ func (in *instance) takeTurn() {
 func (in *instance) refuse(target revisions, outcome trialOutcome, reason string, details []string) {
 	in.beginTurn()
 	in.status.Tried, in.status.Outcome, in.status.Reason, in.status.Details = target, outcome, reason, details
+	in.status.FailedAt = in.now()
 	in.compareWithLatest()
 }
 
-// miss records one failed probe. If the settings are not in question, it points to a dependency.
+// miss records one failed probe. Unless the settings are on their first try, it may point to a
+// dependency.
 func (in *instance) miss() {
-	if !in.status.OnTrial && !in.isGuessing {
+	if (!in.status.OnTrial || in.status.Health == healthOK) && !in.isGuessing {
 		in.status.MissedAt = in.now()
 	}
 }
@@ -274,6 +276,9 @@ func (in *instance) giveUp(reason string) {
 	in.fail(func(int) string { return reason })
 	if !in.isGuessing {
 		in.status.Tried, in.status.Outcome, in.status.Reason, in.status.Details = tried, trialReturning, reason, nil
+	}
+	if in.status.FailedAt = in.now(); in.status.OnTrial {
+		in.status.MissedAt = 0 // the change may have caused those
 	}
 	in.status.OnTrial, in.isGuessing = false, false
 	in.setHealth(healthTrying, "")

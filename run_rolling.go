@@ -160,7 +160,7 @@ func (s *supervisor) joinGroup(ctx context.Context) error {
 	record, err := s.link.join(ctx)
 	switch {
 	case errors.Is(err, errOldServer):
-		warnf("-rolling: %v; until then, a change takes effect only at the next start", err)
+		warnf("-rolling: %v; until then, this instance keeps the settings that it starts with", err)
 		return s.chooseInitialSettings()
 	case errors.Is(err, errBadRequest):
 		return fmt.Errorf("-rolling: %w", err)
@@ -226,6 +226,9 @@ func (s *supervisor) receiveResponse(r leaderResponse) {
 	defer s.publishStatus(r.Turn)
 	if r.err != nil {
 		s.waitReason = "cannot reach the leader" // the error is not for every reader of the namespace
+		if r.err == errOldServer {
+			s.waitReason = "the server is too old"
+		}
 		if s.isQueued {
 			s.noteObstacle("%s: %v; keeping the current settings until that succeeds", s.waitReason, r.err)
 		}

@@ -131,9 +131,9 @@ func TestRunRollingNeedsLeader(t *testing.T) {
 
 	isOld.Store(true)
 	n.put(t, ns, "LEVEL", "3")
-	svc.waitForStderr("cannot reach the leader")
+	svc.waitForStderr("keeping the current settings")
 	os.WriteFile(svc.cmd.Dir+"/exit", nil, 0o600)
-	newShell(t, adminKey, n).waitForPrograms(ns, "waiting: cannot reach the leader")
+	newShell(t, adminKey, n).waitForPrograms(ns, "waiting: the server is too old")
 	svc.checkNotes("1", "exiting", "2")
 	isOld.Store(false)
 	svc.waitForNote("3")

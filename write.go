@@ -152,7 +152,7 @@ func (s *server) proposeLocked(c *request, cmd *command) (res *result, err error
 		}
 		return res, err
 	}
-	if cmd.Changes != nil {
+	if cmd.Changes != nil && !strings.HasPrefix(cmd.Comment, rollbackComment) {
 		notes = append(notes, s.rolloutNotes(c.caller, cmd.NS)...)
 	}
 	res, err = s.node.propose(cmd, c.deadline())
