@@ -768,19 +768,6 @@ func (c *cli) resolveKey(ctx context.Context, ref reference, name string) (strin
 	return keys.resolve(name)
 }
 
-// shellArgs formats keys or names as the last arguments of a suggested command. It ends the flags if
-// one starts with a dash: for the key -y, "confman rm NS -y" would delete the whole namespace.
-func shellArgs(args ...string) string {
-	var words []string
-	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
-		words = []string{"--"}
-	}
-	for _, arg := range args {
-		words = append(words, shellQuote(arg))
-	}
-	return strings.Join(words, " ")
-}
-
 // shellJoin quotes and joins words for display in a message, truncating long results.
 func shellJoin(words []string) string {
 	var quoted []string

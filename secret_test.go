@@ -13,6 +13,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -1047,6 +1048,7 @@ func TestSealedBatch(t *testing.T) {
 func TestForwardedBatch(t *testing.T) {
 	t.Parallel()
 	c := &request{s: newReadOnlyServer(newTestStore(t, t.TempDir())), route: &route{pattern: batchPath}, ns: "app"}
+	c.r, c.start = httptest.NewRequest("POST", "/", nil), time.Now().Add(time.Hour) // it never expires
 	c.rawBody = fmt.Appendf(nil, `{"changes":{"AGE_RECIPIENTS":{"value":"%s"},"pw":{"value":"hunter 2","seal":true,"ifRevision":7}}}`,
 		newIdentity(t).Recipient())
 	w, err := c.withoutPlaintext()

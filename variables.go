@@ -193,6 +193,19 @@ func isProtectedVariable(name string) bool {
 // path of a command.
 var shellSafe = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]*$`)
 
+// shellArgs formats keys or names as the last arguments of a suggested command. It ends the flags if
+// one starts with a dash: for the key -y, "confman rm NS -y" would delete the whole namespace.
+func shellArgs(args ...string) string {
+	var words []string
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+		words = []string{"--"}
+	}
+	for _, arg := range args {
+		words = append(words, shellQuote(arg))
+	}
+	return strings.Join(words, " ")
+}
+
 // shellQuote quotes v so that a shell reads it literally and executes nothing.
 func shellQuote(v string) string {
 	switch {
