@@ -1,5 +1,5 @@
 // The audit log: its events, the hash chain that links them, and the handlers that list and verify
-// them. Event streams are in watch.go, and trimming is in retention.go.
+// them. Event streams are in http_watch.go, and trimming is in audit_retention.go.
 
 package main
 

@@ -1,6 +1,6 @@
 // This file holds the requireAuth middleware and its parts: the authenticator, which maps a
 // credential to a caller; role-based access control (RBAC, see caller.can); and the rate limiter.
-// The credentials themselves are in apikey.go, jwt.go and session.go.
+// The credentials themselves are in auth_apikey.go, auth_jwt.go and auth_session.go.
 
 package main
 

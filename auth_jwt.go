@@ -726,7 +726,7 @@ type issuerConfig struct {
 	Actor      string         `json:"Actor"`      // claim that names users; defaults to email
 	TrustEmail bool           `json:"TrustEmail"` // accept email addresses regardless of email_verified
 
-	// Setting ClientId enables SSO logins. See oidc.go.
+	// Setting ClientId enables SSO logins. See auth_oidc.go.
 	ClientId     string   `json:"ClientId"`
 	ClientSecret string   `json:"ClientSecret"` // empty for a public client
 	Scopes       []string `json:"Scopes"`       // in addition to openid, profile and email

@@ -1,7 +1,7 @@
 // This file implements single sign-on (SSO) with OpenID Connect (OIDC) and PKCE (RFC 7636). The web
 // UI or "confman login" keeps a verifier and sends its hash to /login. The identity provider
 // redirects the browser to /login/callback, which responds with a login code. POST /api/v1/login
-// exchanges the code and the verifier for the API key of a session; see session.go.
+// exchanges the code and the verifier for the API key of a session; see auth_session.go.
 //
 // Nothing is stored before that exchange, and each request may reach a different node. The login
 // state therefore travels with the browser, encrypted with the cluster secret.

@@ -1,6 +1,6 @@
-// This file holds SSO sessions, which begin when a login code is redeemed (see oidc.go). Each user
-// is stored as one API key that lists the digests of their sessions and what their latest login
-// matched. What a session's own login matched is inside its secret, where the stored digest
+// This file holds SSO sessions, which begin when a login code is redeemed (see auth_oidc.go). Each
+// user is stored as one API key that lists the digests of their sessions and what their latest
+// login matched. What a session's own login matched is inside its secret, where the stored digest
 // protects it. A session has only the permissions that both logins matched.
 
 package main

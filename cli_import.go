@@ -1,5 +1,5 @@
 // The commands that move whole files in and out of namespaces: import and export. The rules that
-// they share with the server are in import.go.
+// they share with the server are in http_import.go.
 
 package main
 

@@ -1,4 +1,5 @@
-// Tests of the rollout tally and of rollbacks. See programs_test.go for status reports and -wait.
+// Tests of the rollout tally and of rollbacks. See rollout_reports_test.go for status reports and
+// -wait.
 
 package main
 

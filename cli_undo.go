@@ -1,5 +1,5 @@
 // The commands that work with history: undo, copy, keep and redact. The server computes what they
-// change; see history.go and redact.go.
+// change; see audit_history.go and audit_redact.go.
 
 package main
 

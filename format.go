@@ -1,7 +1,7 @@
 // This file maps JSON, YAML, TOML and properties files to keys and back. Each format is parsed into
 // a tree of docNodes, whose leaves become keys; rendering rebuilds the tree from the keys. The
-// formats are in json.go, yaml.go, toml.go and properties.go. Messages name lines and keys but
-// never quote a value, which may be a secret.
+// formats are in format_json.go, format_yaml.go, format_toml.go and format_properties.go. Messages
+// name lines and keys but never quote a value, which may be a secret.
 
 package main
 

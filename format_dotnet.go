@@ -1,5 +1,5 @@
 // This file holds the ways in which .NET spells an override: __ between levels, as in Db__Host, and
-// a number for an item of an array, as in Sinks:0:Path. The merge itself is in merge.go.
+// a number for an item of an array, as in Sinks:0:Path. The merge itself is in format_merge.go.
 
 package main
 

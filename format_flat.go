@@ -1,5 +1,5 @@
 // This file reads the flat files that "confman set" and PATCH ?raw accept: .env, a JSON object, or
-// the output of "consul kv export". The .env parser itself is in envfile.go.
+// the output of "consul kv export". The .env parser itself is in format_env.go.
 
 package main
 

@@ -1,5 +1,5 @@
 // This file defines when two keys name the same setting, and merges the layers of a document by
-// that identity. Variables merge by name instead; see variables.go.
+// that identity. Variables merge by name instead; see format_variables.go.
 
 package main
 

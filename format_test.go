@@ -1,4 +1,4 @@
-// Tests of the mapping between files and keys, in every format. document_integration_test.go checks
+// Tests of the mapping between files and keys, in every format. format_integration_test.go checks
 // the same mapping against other parsers.
 
 package main

@@ -1,6 +1,6 @@
 // This file imports a file into a namespace: ?raw, ?format, and the rules that make it safe to
 // import a file again. "confman import" (cli_import.go) and "confman set" share them.
-// The formats themselves are in document.go, flatfile.go and envfile.go.
+// The formats themselves are in format.go, format_flat.go and format_env.go.
 
 package main
 

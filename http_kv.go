@@ -1,5 +1,5 @@
 // This file holds the handlers for keys and namespaces. With ?raw or ?map, a namespace is read as
-// one file: NAME=VALUE lines or a JSON object. Files are written in import.go.
+// one file: NAME=VALUE lines or a JSON object. Files are written in http_import.go.
 
 package main
 

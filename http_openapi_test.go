@@ -180,7 +180,7 @@ func TestOpenAPIHeaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range files {
-		if strings.HasSuffix(name, "_test.go") || name == "consul.go" {
+		if strings.HasSuffix(name, "_test.go") || name == "http_consul.go" {
 			continue
 		}
 		text, err := os.ReadFile(name)

@@ -1,6 +1,7 @@
 //go:build integration
 
-// Tests of the web UI's features, run in Chromium and Node.js. The driver is in browser_test.go.
+// Tests of the web UI's features, run in Chromium and Node.js. The driver is in
+// http_ui_browser_test.go.
 
 package main
 

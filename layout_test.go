@@ -81,7 +81,7 @@ func TestStoreIsIndependent(t *testing.T) {
 // name from the CLI's files. Only main.go knows both.
 func TestServerIsIndependent(t *testing.T) {
 	t.Parallel()
-	isCLI := regexp.MustCompile(`^(cli|client|run|password)[._]`).MatchString
+	isCLI := regexp.MustCompile(`^(cli|client|run|secret_password)[._]`).MatchString
 	pkg, err := build.ImportDir(".", 0)
 	if err != nil {
 		t.Fatal(err)

@@ -1,5 +1,5 @@
 // Tests that keep the manual (README.md and docs/) and the files in deploy/ consistent with the
-// source. manual_test.go runs the manual's examples.
+// source. main_manual_test.go runs the manual's examples.
 
 package main
 

@@ -10,7 +10,7 @@
 //   - leader and membership.get return the local view, which may already be out of date.
 //
 // A node that cannot keep these guarantees exits with a message that names the next step. The
-// workarounds for hashicorp/raft are listed in transport.go.
+// workarounds for hashicorp/raft are listed in raft_transport.go.
 
 package main
 

@@ -333,11 +333,12 @@ func TestLimitEntries(t *testing.T) {
 	}
 }
 
-// TestWorkaroundList checks that the list at the top of transport.go names existing declarations.
+// TestWorkaroundList checks that the list at the top of raft_transport.go names existing
+// declarations.
 func TestWorkaroundList(t *testing.T) {
 	t.Parallel()
 	source := sources(t, false)
-	names := found(text(t, "transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
+	names := found(text(t, "raft_transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
 	if len(names) < 15 {
 		t.Errorf("found only %q, want at least 15 workarounds", names)
 	}

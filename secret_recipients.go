@@ -6,7 +6,7 @@
 //	...rule/*-staging/ana=age1...       a rule for the namespaces that match a pattern
 //
 // A namespace that a rule other than "always" matches is managed: its recipients are exactly the
-// keys of its rules and of "always", which sharing.go enforces. Any other has those in its
+// keys of its rules and of "always", which secret_sharing.go enforces. Any other has those in its
 // AGE_RECIPIENTS. audience.check compares them with the label of a secret, and is the one answer to
 // "who can decrypt this?". The CLI and the server share this file.
 

@@ -1,4 +1,5 @@
-// The server's side of sharing rules, which recipients.go describes. The leader guarantees that:
+// The server's side of sharing rules, which secret_recipients.go describes. The leader guarantees
+// that:
 //
 //   - A new secret in a managed namespace is labelled for that namespace and for exactly the
 //     recipients that its rules have at that point of the log.

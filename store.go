@@ -1,5 +1,6 @@
 // The store keeps a node's replicated state in the bbolt file state.db. This file covers its
-// lifecycle, transactions, corruption handling and commit notifications; record.go has the format.
+// lifecycle, transactions, corruption handling and commit notifications; store_record.go has the
+// format.
 
 package main
 

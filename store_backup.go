@@ -1,5 +1,6 @@
 // This file holds backup and restore. GET /api/v1/backup sends the whole state at one revision, and
-// "confman -restore" creates a new cluster from it. salvage.go backs up a node that is stopped.
+// "confman -restore" creates a new cluster from it. store_salvage.go backs up a node that is
+// stopped.
 
 package main
 

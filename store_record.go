@@ -37,8 +37,8 @@ import (
 // "deleted" holds tombstones, "trail" is the audit log, and "keys" holds API keys. A history is
 // seq[8] k[1] id[10]*k; see keyHistory. prev is the id of the previous event in the same namespace.
 // replaced is the entry that the event overwrote or deleted, without its namespace, key and value;
-// it is empty if the key did not exist. Format 3 adds redacted events; see redact.go. Format 4
-// has the same layout, and means that sharing rules are enforced; see sharing.go.
+// it is empty if the key did not exist. Format 3 adds redacted events; see audit_redact.go. Format
+// 4 has the same layout, and means that sharing rules are enforced; see secret_sharing.go.
 //
 // For example, after revision 258 creates the key db.url in the namespace billing:
 //

@@ -1,4 +1,5 @@
-// Tests of -salvage and of startup on a damaged directory. See backup_test.go for a quorum loss.
+// Tests of -salvage and of startup on a damaged directory. See store_backup_test.go for a quorum
+// loss.
 
 package main
 

@@ -62,7 +62,7 @@ func checkStoresEqual(tb testing.TB, a, b *store) {
 }
 
 // TestStateFileLayout compares what the store writes with testdata/state.txt, and that file with
-// the example in record.go. The file has one line per record: bucket, key, and value with its
+// the example in store_record.go. The file has one line per record: bucket, key, and value with its
 // binary fields in hex. The last line is a Raft entry. After a format change, regenerate it with
 // "go test -run StateFile -update".
 func TestStateFileLayout(t *testing.T) {
@@ -134,14 +134,14 @@ func TestStateFileLayout(t *testing.T) {
 	}
 
 	// Each example has a key in hex, "crc", fields in hex, and the start of a JSON object.
-	source, err := os.ReadFile("record.go")
+	source, err := os.ReadFile("store_record.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	example := regexp.MustCompile(`(entries|trail) +([0-9a-f ]+) crc,([0-9a-f ,]+)(\{.*?)\.\.\.\}`)
 	examples := example.FindAllStringSubmatch(strings.ReplaceAll(string(source), "\n//\t", " "), -1)
 	if len(examples) != 2 {
-		t.Errorf("got %d examples in record.go, want 2", len(examples))
+		t.Errorf("got %d examples in store_record.go, want 2", len(examples))
 	}
 	strip := strings.NewReplacer(" ", "", ",", "")
 	for _, e := range examples {

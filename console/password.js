@@ -1,4 +1,4 @@
-// These functions mirror those in the CLI's password.go, and a test compares their results.
+// These functions mirror those in the CLI's secret_password.go, and a test compares their results.
 
 import * as patterns from './patterns.js'
 import {isSealed} from './services.js'

@@ -1,4 +1,4 @@
-// The patterns of password detection, shared by password.js and the CLI's password.go.
+// The patterns of password detection, shared by password.js and the CLI's secret_password.go.
 //
 // The CLI parses this file, so keep to its layout: exported lists with one pattern or comment per
 // line. A pattern must be valid in both JavaScript and RE2, and must not backtrack badly on a large

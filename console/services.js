@@ -8,7 +8,7 @@ export const rulesKey = 'RULES_FOR'
 /** Orders items by key so that the recipient list comes last and the rest stay as they are. */
 export const recipientsLast = (a, b) => Number(a.key === recipientsKey) - Number(b.key === recipientsKey)
 
-/** Returns the sharing rule that a key stores, or null. That for * has no name. See recipients.go. */
+/** Returns the sharing rule that a key stores, or null. That for * has no name. See secret_recipients.go. */
 export function sharingRuleOf(ns, key) {
   if (ns !== namesNamespace) return null
   const [, pattern, name] = /^\.\.\.rule\/([^/]*)\/?(.*)$/s.exec(key) ?? []
