@@ -3,7 +3,8 @@
 
 const isService = ({state}) => state !== 'next-start'
 const sameRun = a => b => a.id === b.id && a.actor === b.actor
-const commandOf = ({name}) => name.split('@')[0]
+// The start of an ID stands for the command and the layers.
+const applicationOf = ({actor, name, id}) => [actor, name.split('@')[0], id.slice(0, id.indexOf('-') + 1)].join('\n')
 
 // A job gets a change at its next start. An object of "confman sync" that restarts nothing is in
 // the same state, but it still has to be written, which can fail. "confman run" sends a base name.
@@ -19,23 +20,23 @@ function groupOf(program, revision) {
 
 // tally groups the instances in a response of the programs route by their progress towards a
 // revision. before lists those that were running before it. isHarmful is true if the change took
-// down something that was healthy: an instance failed, or none of its command remains.
+// down something that was healthy: an instance failed, or none of its application remains.
 export function tally({items, unreadNodes = []}, before, revision) {
   const groups = {running: [], failed: [], gone: [], pending: [], waiting: [], deferred: []}
   for (const program of items) groups[groupOf(program, revision)].push(program)
 
   // A process manager may have replaced an instance, possibly on another host.
   const services = items.filter(isService)
-  const replacements = services.filter(program => !before.some(sameRun(program))).map(commandOf)
+  const replacements = services.filter(program => !before.some(sameRun(program))).map(applicationOf)
   for (const old of before.filter(old => isService(old) && !items.some(sameRun(old)))) {
-    const i = replacements.indexOf(commandOf(old))
+    const i = replacements.indexOf(applicationOf(old))
     if (i >= 0) replacements.splice(i, 1)
     else groups.gone.push(old)
   }
 
-  const healthy = before.filter(({state}) => state !== 'failed'), remaining = new Set(services.map(commandOf))
+  const healthy = before.filter(({state}) => state !== 'failed'), remaining = new Set(services.map(applicationOf))
   const isBroken = groups.failed.some(program => healthy.some(sameRun(program)))
-  const isLost = groups.gone.some(old => healthy.includes(old) && !remaining.has(commandOf(old)))
+  const isLost = groups.gone.some(old => healthy.includes(old) && !remaining.has(applicationOf(old)))
   return {
     ...groups,
     total: items.length - groups.deferred.length + groups.gone.length,
