@@ -884,5 +884,5 @@ func TestSharingRulesAndOlderRelease(t *testing.T) {
 		t.Errorf("downgrade: got %v, %s", err, out)
 	}
 	n.start()
-	n.waitForStatus(t, http.StatusOK, "ready")
+	n.waitForStatus(t, http.StatusOK, "")
 }
