@@ -1,3 +1,6 @@
+// The api family defines what the server and its clients exchange. It serves the server and the
+// CLI, so it may use only the shared files: api, config, format, os and secret.go.
+//
 // This file holds the API's wire types (entries, changes, preconditions and references such as
 // web@-10m), their limits, and the problem documents that report errors to clients.
 
@@ -6,6 +9,9 @@ package main
 import (
 	"errors"
 	"fmt"
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	"maps"
 	"math"
 	"net/http"
 	"regexp"
@@ -42,6 +48,48 @@ const rulesKey = "RULES_FOR"
 
 // typeNamePattern matches a valid name for the type of a value.
 var typeNamePattern = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
+
+// typeRequirements describes the types that checkType validates.
+var typeRequirements = map[string]string{
+	"number": "a value of type number must be a JSON number",
+	"bool":   "a value of type bool must be true or false",
+	"json":   "a value of type json must be a single valid JSON value",
+}
+
+// checkType validates the name of a type, and a value against that type.
+func checkType(value, typ string) error {
+	if !typeNamePattern.MatchString(typ) {
+		return errInvalidValue.quotef("invalid type %q; it must match [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
+	}
+	if !utf8.ValidString(value) {
+		return errInvalidValue.errorf("the value is not valid UTF-8; encode binary data as base64")
+	}
+	if typeRequirements[typ] == "" {
+		return nil
+	}
+	text := jsontext.Value(value)
+	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
+	switch {
+	case typ == "number" && !isNumber,
+		typ == "bool" && value != "true" && value != "false",
+		typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
+		return errInvalidValue.errorf("%s", typeRequirements[typ])
+	}
+	return nil
+}
+
+// inferType returns the default type for a kind of JSON value.
+func inferType(kind jsontext.Kind) string {
+	switch kind {
+	case '"':
+		return "string"
+	case 't', 'f':
+		return "bool"
+	case '{', '[':
+		return "json"
+	}
+	return "number"
+}
 
 // checkKey validates the name of a key.
 func checkKey(key string) error {
@@ -294,6 +342,12 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 	return 0, &then, nil
 }
 
+// formatTime formats Unix nanoseconds as RFC 3339 in UTC. It always writes nine fractional digits,
+// so the results sort chronologically.
+func formatTime(nanos int64) string {
+	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
+}
+
 // maxCommentLen limits the comment of a change, in characters.
 const maxCommentLen = 500
 
@@ -513,6 +567,17 @@ func truncate(s string, n int) string {
 	return s[:n] + "…"
 }
 
+// joinKeys formats a list for a message.
+func joinKeys(keys []string) string { return joinFirst(keys, 100) }
+
+// joinFirst formats a list for a message, and only counts the names after the first n.
+func joinFirst(names []string, n int) string {
+	if len(names) > n {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:n], ", "), len(names)-n)
+	}
+	return strings.Join(names, ", ")
+}
+
 // commonPrefix returns the bytes with which both a and b start.
 func commonPrefix(a, b string) string {
 	n := 0
@@ -569,6 +634,13 @@ type event struct {
 	Hash string `json:"hash,omitzero"`
 }
 
+// A redactionMark records which values of an event were redacted. It is zero if none were.
+type redactionMark struct {
+	Revision uint64 `json:"revision"` // of the latest redaction that rewrote the event
+	OldValue bool   `json:"oldValue"`
+	NewValue bool   `json:"newValue"`
+}
+
 // responseExtras are the optional fields of a page or of the response to a write.
 type responseExtras struct {
 	Notes    []string `json:"notes,omitzero"`    // warnings and hints for the user
@@ -597,6 +669,46 @@ func (e *responseExtras) addNotes(other responseExtras) {
 	e.Notes, e.Coded = append(e.Notes, other.Notes...), append(e.Coded, other.Coded...)
 }
 
+// patterns is a set of namespace names, each of which may contain one wildcard. A nil value matches
+// every namespace, and an empty one matches none.
+type patterns []string
+
+// match reports whether any pattern matches ns.
+func (p patterns) match(ns string) bool {
+	return p == nil || slices.ContainsFunc(p, func(pattern string) bool { return matchWildcard(pattern, ns) })
+}
+
+// validate rejects patterns that cannot match a valid namespace name.
+func (p patterns) validate() error {
+	for i, pattern := range p {
+		prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
+		validPrefix := validNamespace(prefix) || hasWildcard && prefix == ""
+		validSuffix := suffix == "" || isID(suffix, 128)
+		if !validPrefix || !validSuffix {
+			return fmt.Errorf("[%d]: %q is not a namespace or a pattern such as team-* or *-production", i, pattern)
+		}
+	}
+	return nil
+}
+
+// MarshalJSONTo implements json.MarshalerTo. It encodes nil as null, because the default, [], would
+// mean no namespaces.
+func (p patterns) MarshalJSONTo(enc *jsontext.Encoder) error {
+	if p == nil {
+		return enc.WriteToken(jsontext.Null)
+	}
+	return json.MarshalEncode(enc, []string(p))
+}
+
+// matchWildcard reports whether s matches pattern, in which the first "*" matches any substring.
+func matchWildcard(pattern, s string) bool {
+	prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
+	if !hasWildcard {
+		return pattern == s
+	}
+	return len(s) >= len(prefix)+len(suffix) && strings.HasPrefix(s, prefix) && strings.HasSuffix(s, suffix)
+}
+
 // A grant is a role in a set of namespaces.
 type grant struct {
 	Role       string   `json:"role"`
@@ -616,6 +728,44 @@ type keyPolicy struct {
 	// A key with an Issuer has no secret. It applies to that issuer's JWTs that match all Claims.
 	Issuer string         `json:"issuer,omitzero"`
 	Claims requiredClaims `json:"claims,omitzero"`
+}
+
+// requiredClaims maps claim names to the values that a token must have. In an API key, each value
+// may contain one wildcard.
+type requiredClaims map[string]string
+
+// MarshalJSONTo implements json.MarshalerTo. The output is hashed, so it must be deterministic.
+func (c requiredClaims) MarshalJSONTo(enc *jsontext.Encoder) error {
+	return json.MarshalEncode(enc, map[string]string(c), json.Deterministic(true))
+}
+
+// String returns a list such as "environment=production, repository_id=712345".
+func (c requiredClaims) String() string {
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(c)) {
+		pairs = append(pairs, name+"="+c[name])
+	}
+	return strings.Join(pairs, ", ")
+}
+
+// validate returns the first problem with an API key's claims.
+func (c requiredClaims) validate() error {
+	if len(c) == 0 {
+		return errors.New(`missing; require a claim such as {"repository_id":"712345"}, or every token would match`)
+	}
+	for _, name := range slices.Sorted(maps.Keys(c)) {
+		value := c[name]
+		if name == "" || value == "" {
+			return fmt.Errorf("%s=%s has an empty name or value; is a variable unset?", name, value)
+		}
+		if strings.Count(value, "*") > 1 {
+			return fmt.Errorf("%s=%s has more than one wildcard", name, value)
+		}
+		if strings.ContainsFunc(name+value, unicode.IsControl) {
+			return fmt.Errorf("%q contains a control character", name+"="+value)
+		}
+	}
+	return nil
 }
 
 // headerInclude, with the value "etag", adds that field to the list of API keys. Released clients

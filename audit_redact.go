@@ -38,13 +38,6 @@ type redactRequest struct {
 	MaxBytes  int    `json:"maxBytes"` // the event that exceeds this is the last
 }
 
-// A redactionMark records which values of an event were redacted. It is zero if none were.
-type redactionMark struct {
-	Revision uint64 `json:"revision"` // of the latest redaction that rewrote the event
-	OldValue bool   `json:"oldValue"`
-	NewValue bool   `json:"newValue"`
-}
-
 // A redactionRecord is the new value of an audit.redact event.
 type redactionRecord struct {
 	Digests map[string]string `json:"digests"` // by event ID; see redactedDigest

@@ -1,3 +1,7 @@
+// The auth family decides who is calling and what they may do: API keys, JWTs, SSO sessions and the
+// record of their use. It may use the shared files and the rest of the server, but not cli, client
+// or run.
+//
 // This file holds the requireAuth middleware and its parts: the authenticator, which maps a
 // credential to a caller; role-based access control (RBAC, see caller.can); and the rate limiter.
 // The credentials themselves are in auth_apikey.go, auth_jwt.go and auth_session.go.
@@ -9,7 +13,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math"
 	"net"
@@ -22,9 +25,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // requireAuth is the middleware in front of every route. It authenticates the request by its API
@@ -415,46 +415,6 @@ func sortGrants(grants []grant) []grant {
 	}
 	slices.SortStableFunc(grants, func(a, b grant) int { return rank(b) - rank(a) })
 	return grants
-}
-
-// patterns is a set of namespace names, each of which may contain one wildcard. A nil value matches
-// every namespace, and an empty one matches none.
-type patterns []string
-
-// match reports whether any pattern matches ns.
-func (p patterns) match(ns string) bool {
-	return p == nil || slices.ContainsFunc(p, func(pattern string) bool { return matchWildcard(pattern, ns) })
-}
-
-// validate rejects patterns that cannot match a valid namespace name.
-func (p patterns) validate() error {
-	for i, pattern := range p {
-		prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
-		validPrefix := validNamespace(prefix) || hasWildcard && prefix == ""
-		validSuffix := suffix == "" || isID(suffix, 128)
-		if !validPrefix || !validSuffix {
-			return fmt.Errorf("[%d]: %q is not a namespace or a pattern such as team-* or *-production", i, pattern)
-		}
-	}
-	return nil
-}
-
-// matchWildcard reports whether s matches pattern, in which the first "*" matches any substring.
-func matchWildcard(pattern, s string) bool {
-	prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
-	if !hasWildcard {
-		return pattern == s
-	}
-	return len(s) >= len(prefix)+len(suffix) && strings.HasPrefix(s, prefix) && strings.HasSuffix(s, suffix)
-}
-
-// MarshalJSONTo implements json.MarshalerTo. It encodes nil as null, because the default, [], would
-// mean no namespaces.
-func (p patterns) MarshalJSONTo(enc *jsontext.Encoder) error {
-	if p == nil {
-		return enc.WriteToken(jsontext.Null)
-	}
-	return json.MarshalEncode(enc, []string(p))
 }
 
 const (

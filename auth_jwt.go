@@ -375,44 +375,6 @@ func (c tokenClaims) hasOverage(name string) bool {
 	return distributed[name] != "" || name == "groups" && c.value("hasgroups") == "true"
 }
 
-// requiredClaims maps claim names to the values that a token must have. In an API key, each value
-// may contain one wildcard.
-type requiredClaims map[string]string
-
-// MarshalJSONTo implements json.MarshalerTo. The output is hashed, so it must be deterministic.
-func (c requiredClaims) MarshalJSONTo(enc *jsontext.Encoder) error {
-	return json.MarshalEncode(enc, map[string]string(c), json.Deterministic(true))
-}
-
-// String returns a list such as "environment=production, repository_id=712345".
-func (c requiredClaims) String() string {
-	var pairs []string
-	for _, name := range slices.Sorted(maps.Keys(c)) {
-		pairs = append(pairs, name+"="+c[name])
-	}
-	return strings.Join(pairs, ", ")
-}
-
-// validate returns the first problem with an API key's claims.
-func (c requiredClaims) validate() error {
-	if len(c) == 0 {
-		return errors.New(`missing; require a claim such as {"repository_id":"712345"}, or every token would match`)
-	}
-	for _, name := range slices.Sorted(maps.Keys(c)) {
-		value := c[name]
-		if name == "" || value == "" {
-			return fmt.Errorf("%s=%s has an empty name or value; is a variable unset?", name, value)
-		}
-		if strings.Count(value, "*") > 1 {
-			return fmt.Errorf("%s=%s has more than one wildcard", name, value)
-		}
-		if strings.ContainsFunc(name+value, unicode.IsControl) {
-			return fmt.Errorf("%q contains a control character", name+"="+value)
-		}
-	}
-	return nil
-}
-
 // A tokenIssuer is a configured issuer with its JWKS.
 type tokenIssuer struct {
 	issuerConfig

@@ -1,3 +1,6 @@
+// The cli family holds the commands. It may use the other families for their types and helpers, but
+// reaches the server only through the client. The server never uses it.
+//
 // The command table, and what all commands share: flags, argument parsing, help and key lookup.
 // Commands use only the HTTP API, so curl can do whatever they do.
 //

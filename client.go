@@ -1,3 +1,6 @@
+// The client family sends the CLI's requests: to Confman, to Kubernetes and to an application's
+// probe. It may use the other families for their types and helpers. The server never uses it.
+//
 // The typed API client. Commands reach the server only through the client files: this one has a
 // method for each operation, client_transport.go handles failover, retries and errors, and
 // client_login.go chooses the server and the credentials.

@@ -1,4 +1,8 @@
-// This file loads, validates and reloads the configuration file.
+// The config family reads the server's flags and configuration file. It may use the shared files
+// (api, config, format, os and secret.go), and leaves the section Auth to auth_apikey.go and
+// auth_jwt.go.
+//
+// This file loads and validates both. main.go reloads the file on SIGHUP.
 
 package main
 
@@ -12,6 +16,7 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"io/fs"
@@ -22,7 +27,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -112,6 +116,65 @@ type nodeConfig struct {
 	Address  string `json:"Address"`
 	ApiPort  int    `json:"ApiPort"`
 	RaftPort int    `json:"RaftPort"`
+}
+
+// serverFlags holds the server's command line. flagSet describes each flag.
+type serverFlags struct {
+	configFile, nodeID, dataDir, logFormat string
+	restoreFile, salvageFile               string
+	join, keygen, checkOnly, version       bool
+
+	keygenKind string   // the argument of -keygen: key, secret or age
+	args       []string // the whole command line, which a reload parses again
+}
+
+func (f *serverFlags) flagSet() *flag.FlagSet {
+	set := flag.NewFlagSet("confman", flag.ContinueOnError)
+	set.SetOutput(io.Discard) // the caller reports errors, without the flag list
+	set.StringVar(&f.configFile, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
+	set.StringVar(&f.nodeID, "node", "", "`id` of this node in the configuration file")
+	set.StringVar(&f.dataDir, "data", "", "store data in this `directory`, overriding Storage.DataPath")
+	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
+	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
+	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
+	set.StringVar(&f.salvageFile, "salvage", "", "save all that a stopped node's data directory holds in a backup `file`, and exit")
+	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
+	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
+	set.BoolVar(&f.version, "version", false, "print the version, and exit")
+	return set
+}
+
+// validate rejects empty values, stray arguments and flags that cannot be combined.
+func (f *serverFlags) validate(set *flag.FlagSet) error {
+	empty := ""
+	set.Visit(func(given *flag.Flag) {
+		if given.Value.String() == "" {
+			empty = given.Name
+		}
+	})
+	switch {
+	case f.keygen && set.NFlag() > 1:
+		return usageErrorf("-keygen cannot be combined with other flags")
+	case f.keygen && (set.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, f.keygenKind)):
+		return usageErrorf("-keygen %s: expected key, secret or age", strings.Join(set.Args(), " "))
+	case f.version && set.NFlag() > 1:
+		return usageErrorf("-version cannot be combined with other flags")
+	case !f.keygen && set.NArg() > 0:
+		return usageErrorf("unexpected argument %q; run with -help to list the flags", set.Arg(0))
+	case empty != "":
+		return usageErrorf("-%s is empty; give it a value or omit it", empty)
+	case f.logFormat != "text" && f.logFormat != "json":
+		return usageErrorf("-log %q: must be text or json", f.logFormat)
+	case f.checkOnly && f.configFile == "":
+		return usageErrorf("-check requires -config")
+	case f.join && f.configFile == "":
+		return usageErrorf("-join requires -config")
+	case f.join && f.restoreFile != "":
+		return usageErrorf("-restore creates a new cluster and cannot be combined with -join")
+	case f.salvageFile != "" && (f.restoreFile != "" || f.join || f.checkOnly):
+		return usageErrorf("-salvage cannot be combined with -restore, -join or -check")
+	}
+	return nil
 }
 
 func defaultConfig() *config {
@@ -754,66 +817,8 @@ func (s nodeSecret) deriveKey(id string) ed25519.PrivateKey {
 // Format implements fmt.Formatter. It redacts the secret for every verb.
 func (nodeSecret) Format(w fmt.State, _ rune) { io.WriteString(w, "(secret)") }
 
-// reload handles SIGHUP. It reads the configuration file again and applies all of reloadableFields,
-// or none of them if the file is invalid.
-func (s *server) reload() {
-	if s.cfg.file == "" {
-		s.log.Warn("ignoring SIGHUP: no configuration file to reload")
-		return
-	}
-	next, err := s.reloadConfig()
-	if err != nil {
-		s.log.Error("configuration reload failed; keeping the previous configuration", "error", err)
-		return
-	}
-	next.logWarnings(s.log)
-	s.auth.reconfigure(next)
-
-	changed := changedFields("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
-	if len(changed) > 0 {
-		s.log.Warn("some configuration changes require a restart", "members", strings.Join(changed, " "))
-	}
-	s.log.Info("configuration reloaded", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
-}
-
-// reloadableFields are the fields that SIGHUP applies. Other changes require a restart.
-var reloadableFields = []string{"Auth", "Cluster.Secret", "Cluster.Secrets"}
-
-// reloadConfig loads the configuration with the original flags and installs its cluster secrets.
-func (s *server) reloadConfig() (*config, error) {
-	next, err := parseServerArgs(s.cfg.flags.args)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := next.loadAdminKey(); err != nil {
-		return nil, err
-	}
-	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
-		next.secrets = s.cfg.secrets // keep the random secret from startup
-	}
-	hadSecret := s.node.network.keyring.Load() != nil
-	if hadSecret && len(next.secrets) == 0 {
-		return nil, fmt.Errorf("%s: Cluster.Secret: missing; a running node keeps its secret to protect the Raft port", next.file)
-	}
-	return next, s.node.network.setSecrets(next.secrets)
-}
-
-// changedFields returns the names of the fields that differ between the structs a and b, other than
-// reloadableFields. path is the name of the struct itself.
-func changedFields(path string, a, b reflect.Value) (names []string) {
-	for i := range a.NumField() {
-		f := a.Type().Field(i)
-		name := strings.TrimPrefix(path+"."+f.Tag.Get("json"), ".")
-		switch {
-		case !f.IsExported() || slices.Contains(reloadableFields, name):
-		case f.Type.Kind() == reflect.Struct:
-			names = append(names, changedFields(name, a.Field(i), b.Field(i))...)
-		case !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()):
-			names = append(names, name)
-		}
-	}
-	return names
-}
+// hostPort is net.JoinHostPort for a numeric port.
+func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
 // formatNodeAddress returns ADDRESS:APIPORT:RAFTPORT, with an IPv6 address in brackets.
 func formatNodeAddress(n nodeConfig) string {

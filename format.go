@@ -1,3 +1,6 @@
+// The format family converts between settings and files or environment variables. It serves the
+// server and the CLI, so it may use only the shared files: api, config, format, os and secret.go.
+//
 // This file maps JSON, YAML, TOML and properties files to keys and back. Each format is parsed into
 // a tree of docNodes, whose leaves become keys; rendering rebuilds the tree from the keys. The
 // formats are in format_json.go, format_yaml.go, format_toml.go and format_properties.go. Messages

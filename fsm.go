@@ -1,5 +1,9 @@
-// The Raft state machine, which applies the commands in the log to the store. The API and the
-// cluster may rely on these guarantees:
+// The fsm family turns the log into state. It may use the shared files and the rest of the server,
+// but not cli, client or run. Methods of fsm and batch, in whichever file, know nothing of HTTP or
+// of the Raft node.
+//
+// This file holds the Raft state machine, which applies the commands in the log to the store. The
+// API and the cluster may rely on these guarantees:
 //
 //   - Nodes that have applied the same log have the same state, byte for byte.
 //   - A command is applied completely, with its events, or changes nothing. Its result reports

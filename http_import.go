@@ -404,17 +404,6 @@ func (f parsedFile) relatives() func(key string) string {
 	}
 }
 
-// joinKeys formats a list for a message.
-func joinKeys(keys []string) string { return joinFirst(keys, 100) }
-
-// joinFirst formats a list for a message, and only counts the names after the first n.
-func joinFirst(names []string, n int) string {
-	if len(names) > n {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:n], ", "), len(names)-n)
-	}
-	return strings.Join(names, ", ")
-}
-
 // sharedVariableNotes warns about the keys that share a variable name and involve the file.
 func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedValue) (notes []string) {
 	describe := func(key string) string {

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -361,19 +360,6 @@ func (c *request) jsonChange(key string, v jsontext.Value, typ string) (change, 
 	return change{key, &value, typ}, c.checkValue(value, typ)
 }
 
-// inferType returns the default type for a kind of JSON value.
-func inferType(kind jsontext.Kind) string {
-	switch kind {
-	case '"':
-		return "string"
-	case 't', 'f':
-		return "bool"
-	case '{', '[':
-		return "json"
-	}
-	return "number"
-}
-
 // checkValue validates a value against its type and the size limit. The limit is enforced here and
 // not in the FSM, because nodes with different limits must reach the same state.
 func (c *request) checkValue(value, typ string) error {
@@ -382,35 +368,6 @@ func (c *request) checkValue(value, typ string) error {
 			"raise Limits.MaxValueBytes, or store the data elsewhere and its URL here", len(value), limit)
 	}
 	return checkType(value, typ)
-}
-
-// checkType validates the name of a type, and a value against that type.
-func checkType(value, typ string) error {
-	if !typeNamePattern.MatchString(typ) {
-		return errInvalidValue.quotef("invalid type %q; it must match [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
-	}
-	if !utf8.ValidString(value) {
-		return errInvalidValue.errorf("the value is not valid UTF-8; encode binary data as base64")
-	}
-	if typeRequirements[typ] == "" {
-		return nil
-	}
-	text := jsontext.Value(value)
-	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
-	switch {
-	case typ == "number" && !isNumber,
-		typ == "bool" && value != "true" && value != "false",
-		typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
-		return errInvalidValue.errorf("%s", typeRequirements[typ])
-	}
-	return nil
-}
-
-// typeRequirements describes the types that checkType validates.
-var typeRequirements = map[string]string{
-	"number": "a value of type number must be a JSON number",
-	"bool":   "a value of type bool must be true or false",
-	"json":   "a value of type json must be a single valid JSON value",
 }
 
 // listNamespaces lists the namespaces that the caller can read, in byte order. Not even the cursor

@@ -1,4 +1,4 @@
-// Tests of the dependency rules of the package.
+// Tests of the families of files, and of the dependency rules between them.
 
 package main
 
@@ -10,7 +10,6 @@ import (
 	"go/types"
 	"io/fs"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -60,7 +59,7 @@ func TestCommandsUseClient(t *testing.T) {
 		if found != nil {
 			t.Errorf("%s uses %v; add a method to client.go instead", file, found)
 		}
-	}, "cli.go", "cli_*.go", "run*.go")
+	}, "cli.go", "cli_*.go", "run.go", "run_*.go")
 }
 
 // TestStoreIsIndependent checks that the FSM and the store know nothing of HTTP or of the Raft node.
@@ -77,11 +76,62 @@ func TestStoreIsIndependent(t *testing.T) {
 	}, "*.go")
 }
 
-// TestServerIsIndependent checks that the server, and the code that it shares with the CLI, use no
-// name from the CLI's files. Only main.go knows both.
-func TestServerIsIndependent(t *testing.T) {
+// families lists the prefixes of the source files. docs/contributing.md describes them.
+var families = strings.Fields("main config api raft fsm store audit auth http rollout secret format client cli run os")
+
+// familyOf returns the prefix of a file's name.
+func familyOf(file string) string {
+	family, _, _ := strings.Cut(strings.TrimSuffix(file, ".go"), "_")
+	return family
+}
+
+// TestFamilies checks that every file belongs to a family, and that each family has a row in the
+// manual and a head that says what it may use.
+func TestFamilies(t *testing.T) {
 	t.Parallel()
-	isCLI := regexp.MustCompile(`^(cli|client|run|secret_password)[._]`).MatchString
+	names, _ := filepath.Glob("*.go")
+	for _, name := range withoutStrings(names, []string{"bench_test.go", "cluster_test.go", "layout_test.go"}) {
+		if !slices.Contains(families, familyOf(name)) {
+			t.Errorf("%s belongs to no family; start its name with one of %v", name, families)
+		}
+	}
+	for _, family := range families {
+		head, _, _ := strings.Cut(text(t, family+".go"), "package main\n")
+		if !strings.Contains(strings.ReplaceAll(head, "\n// ", " "), "may use") {
+			t.Errorf("the comment at the top of %s.go does not say what the family may use", family)
+		}
+		if !strings.Contains(text(t, "docs/contributing.md"), "\n| `"+family+"` |") {
+			t.Errorf("docs/contributing.md has no row for the family %s", family)
+		}
+	}
+}
+
+// isShared reports whether a file serves both the server and the CLI.
+func isShared(file string) bool {
+	return file == "secret.go" || slices.Contains([]string{"api", "config", "format", "os"}, familyOf(file))
+}
+
+// isClientSide reports whether a file belongs to the CLI.
+func isClientSide(file string) bool {
+	return slices.Contains([]string{"cli", "client", "run"}, familyOf(file))
+}
+
+// mayUse reports whether a file may use the names that another one declares.
+func mayUse(file, other string) bool {
+	switch {
+	case file == "config.go": // each credential defines and checks its own part of the section Auth
+		return isShared(other) || other == "auth_apikey.go" || other == "auth_jwt.go"
+	case isShared(file):
+		return isShared(other)
+	case isClientSide(file), file == "main.go":
+		return true
+	}
+	return !isClientSide(other)
+}
+
+// TestFamilyDependencies checks mayUse for every use of a name, in the files of this platform.
+func TestFamilyDependencies(t *testing.T) {
+	t.Parallel()
 	pkg, err := build.ImportDir(".", 0)
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +144,7 @@ func TestServerIsIndependent(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, decl := range file.Decls {
-			if f, ok := decl.(*ast.FuncDecl); ok && isCLI(name) {
+			if f, ok := decl.(*ast.FuncDecl); ok && isClientSide(name) {
 				f.Body = nil // saves time
 			}
 		}
@@ -104,18 +154,15 @@ func TestServerIsIndependent(t *testing.T) {
 	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
 	(&types.Config{Error: func(error) {}}).Check("main", fset, files, &info)
 
-	usesInMain := 0
+	isResolved := false
 	for id, object := range info.Uses {
-		use, declaration := fset.Position(id.Pos()), fset.Position(object.Pos())
-		switch {
-		case !isCLI(declaration.Filename) || isCLI(use.Filename):
-		case use.Filename == "main.go":
-			usesInMain++
-		default:
-			t.Errorf("%s uses %s from %s; move it to a shared file", use, id.Name, declaration.Filename)
+		use, declaredIn := fset.Position(id.Pos()), fset.Position(object.Pos()).Filename
+		if declaredIn != "" && !mayUse(use.Filename, declaredIn) {
+			t.Errorf("%s may not use %s from %s; move one of them", use, id.Name, declaredIn)
 		}
+		isResolved = isResolved || use.Filename == "main.go" && isClientSide(declaredIn)
 	}
-	if usesInMain == 0 {
+	if !isResolved {
 		t.Error("found no use of the CLI in main.go, so names were not resolved")
 	}
 }

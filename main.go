@@ -18,7 +18,10 @@
 //
 // Start reading at serveNode in this file, at the route table in http.go, and at the command table
 // in cli.go. A write travels from http_kv.go through http_write.go and raft.go to fsm.go, which
-// applies it. docs/contributing.md has a map of the files.
+// applies it.
+//
+// The files form families by subject, which docs/contributing.md lists. The main family starts,
+// reloads and stops the server, and may use all the others.
 package main
 
 import (
@@ -32,17 +35,16 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"reflect"
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -158,65 +160,6 @@ func parseServerArgs(args []string) (*config, error) {
 		c.restorePorts()
 	}
 	return c, nil
-}
-
-// serverFlags holds the server's command line. flagSet describes each flag.
-type serverFlags struct {
-	configFile, nodeID, dataDir, logFormat string
-	restoreFile, salvageFile               string
-	join, keygen, checkOnly, version       bool
-
-	keygenKind string   // the argument of -keygen: key, secret or age
-	args       []string // the whole command line, which a reload parses again
-}
-
-func (f *serverFlags) flagSet() *flag.FlagSet {
-	set := flag.NewFlagSet("confman", flag.ContinueOnError)
-	set.SetOutput(io.Discard) // the caller reports errors, without the flag list
-	set.StringVar(&f.configFile, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
-	set.StringVar(&f.nodeID, "node", "", "`id` of this node in the configuration file")
-	set.StringVar(&f.dataDir, "data", "", "store data in this `directory`, overriding Storage.DataPath")
-	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
-	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
-	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
-	set.StringVar(&f.salvageFile, "salvage", "", "save all that a stopped node's data directory holds in a backup `file`, and exit")
-	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
-	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
-	set.BoolVar(&f.version, "version", false, "print the version, and exit")
-	return set
-}
-
-// validate rejects empty values, stray arguments and flags that cannot be combined.
-func (f *serverFlags) validate(set *flag.FlagSet) error {
-	empty := ""
-	set.Visit(func(given *flag.Flag) {
-		if given.Value.String() == "" {
-			empty = given.Name
-		}
-	})
-	switch {
-	case f.keygen && set.NFlag() > 1:
-		return usageErrorf("-keygen cannot be combined with other flags")
-	case f.keygen && (set.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, f.keygenKind)):
-		return usageErrorf("-keygen %s: expected key, secret or age", strings.Join(set.Args(), " "))
-	case f.version && set.NFlag() > 1:
-		return usageErrorf("-version cannot be combined with other flags")
-	case !f.keygen && set.NArg() > 0:
-		return usageErrorf("unexpected argument %q; run with -help to list the flags", set.Arg(0))
-	case empty != "":
-		return usageErrorf("-%s is empty; give it a value or omit it", empty)
-	case f.logFormat != "text" && f.logFormat != "json":
-		return usageErrorf("-log %q: must be text or json", f.logFormat)
-	case f.checkOnly && f.configFile == "":
-		return usageErrorf("-check requires -config")
-	case f.join && f.configFile == "":
-		return usageErrorf("-join requires -config")
-	case f.join && f.restoreFile != "":
-		return usageErrorf("-restore creates a new cluster and cannot be combined with -join")
-	case f.salvageFile != "" && (f.restoreFile != "" || f.join || f.checkOnly):
-		return usageErrorf("-salvage cannot be combined with -restore, -join or -check")
-	}
-	return nil
 }
 
 // printCheck implements -check for a configuration that has loaded without errors.
@@ -549,21 +492,6 @@ func listen(host string, port int) (net.Listener, error) {
 	return ln, err
 }
 
-// errUsage matches every error in the arguments or the configuration file. These exit with status
-// 2.
-var errUsage = errors.New("usage")
-
-type usageError string
-
-func (m usageError) Error() string { return string(m) }
-
-func (m usageError) Is(e error) bool { return e == errUsage }
-
-func usageErrorf(format string, args ...any) error { return usageError(fmt.Sprintf(format, args...)) }
-
-// hostPort is net.JoinHostPort for a numeric port.
-func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
-
 // sleepContext sleeps for d. It returns false if ctx is done first.
 func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
@@ -583,14 +511,6 @@ func pollUntil(ctx context.Context, f func() bool) bool {
 		}
 	}
 	return true
-}
-
-// containerMarkers are files that Docker and Podman create in their containers.
-var containerMarkers = []string{"/.dockerenv", "/run/.containerenv"}
-
-// inContainer reports whether the process runs in a container, where files may be ephemeral.
-func inContainer() bool {
-	return slices.ContainsFunc(containerMarkers, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 }
 
 // version returns the module version that the go command derived from the tag or commit, or "devel"
@@ -619,14 +539,63 @@ func programName() string {
 	return shellQuote(os.Args[0])
 }
 
-// withChownHint adds advice to a permission error in one of the user's own directories. The usual
-// cause is that "sudo confman login" created the directory as root.
-func withChownHint(dir string, err error) error {
-	if !errors.Is(err, fs.ErrPermission) {
-		return err
+// reload handles SIGHUP. It reads the configuration file again and applies all of reloadableFields,
+// or none of them if the file is invalid.
+func (s *server) reload() {
+	if s.cfg.file == "" {
+		s.log.Warn("ignoring SIGHUP: no configuration file to reload")
+		return
 	}
-	for !fileExists(dir) && dir != filepath.Dir(dir) {
-		dir = filepath.Dir(dir)
+	next, err := s.reloadConfig()
+	if err != nil {
+		s.log.Error("configuration reload failed; keeping the previous configuration", "error", err)
+		return
 	}
-	return fmt.Errorf(`%w; if it was created with sudo, run: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
+	next.logWarnings(s.log)
+	s.auth.reconfigure(next)
+
+	changed := changedFields("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
+	if len(changed) > 0 {
+		s.log.Warn("some configuration changes require a restart", "members", strings.Join(changed, " "))
+	}
+	s.log.Info("configuration reloaded", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
+}
+
+// reloadableFields are the fields that SIGHUP applies. Other changes require a restart.
+var reloadableFields = []string{"Auth", "Cluster.Secret", "Cluster.Secrets"}
+
+// reloadConfig loads the configuration with the original flags and installs its cluster secrets.
+func (s *server) reloadConfig() (*config, error) {
+	next, err := parseServerArgs(s.cfg.flags.args)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := next.loadAdminKey(); err != nil {
+		return nil, err
+	}
+	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
+		next.secrets = s.cfg.secrets // keep the random secret from startup
+	}
+	hadSecret := s.node.network.keyring.Load() != nil
+	if hadSecret && len(next.secrets) == 0 {
+		return nil, fmt.Errorf("%s: Cluster.Secret: missing; a running node keeps its secret to protect the Raft port", next.file)
+	}
+	return next, s.node.network.setSecrets(next.secrets)
+}
+
+// changedFields returns the names of the fields that differ between the structs a and b, other than
+// reloadableFields. path is the name of the struct itself.
+func changedFields(path string, a, b reflect.Value) (names []string) {
+	for i := range a.NumField() {
+		f := a.Type().Field(i)
+		name := strings.TrimPrefix(path+"."+f.Tag.Get("json"), ".")
+		switch {
+		case !f.IsExported() || slices.Contains(reloadableFields, name):
+		case f.Type.Kind() == reflect.Struct:
+			names = append(names, changedFields(name, a.Field(i), b.Field(i))...)
+		case !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()):
+			names = append(names, name)
+		}
+	}
+	return names
 }

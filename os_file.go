@@ -280,6 +280,41 @@ func checkReplaceable(path string, mode fs.FileMode) (fs.FileInfo, error) {
 	return old, f.Close()
 }
 
+func fileExists(name string) bool {
+	_, err := os.Stat(name)
+	return err == nil
+}
+
+// syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
+func syncDir(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil
+	}
+	return syncFile(dir)
+}
+
+// syncFile flushes a file to disk, including data written by other processes.
+func syncFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
+}
+
+// withChownHint adds advice to a permission error in one of the user's own directories. The usual
+// cause is that "sudo confman login" created the directory as root.
+func withChownHint(dir string, err error) error {
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	for !fileExists(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	return fmt.Errorf(`%w; if it was created with sudo, run: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
+}
+
 // globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it
 // takes dir literally, so dir may contain characters such as "[". I/O errors are ignored.
 func globIn(dir, pattern string) []string {

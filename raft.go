@@ -1,3 +1,7 @@
+// The raft family replicates the log: its storage, the network between nodes, the read index,
+// bootstrap and membership. It may use the shared files and the rest of the server, but not cli,
+// client or run.
+//
 // This file holds the Raft node: startup and shutdown, proposals, and leadership. The API relies on
 // these guarantees:
 //

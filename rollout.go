@@ -1,3 +1,7 @@
+// The rollout family is the leader's view of running instances: their reports, their turns and the
+// rollback of a rejected change. It may use the shared files and the rest of the server, but not
+// cli, client or run.
+//
 // This file decides the rollouts of "confman run -rolling": whose turn it is, which settings a group
 // has passed, and whether a rollout is in progress, complete, paused or failed. It does no I/O and
 // reads no clock. rollout_leader.go connects it to the API and the store, and run_instance.go holds

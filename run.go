@@ -1,3 +1,6 @@
+// The run family is "confman run" and its supervisor. It may use the other families for their types
+// and helpers, but reaches the server only through the client. The server never uses it.
+//
 // This file implements the command line of "confman run", which starts a command with the settings
 // of one or more namespaces in its environment or in files. A service is restarted when its
 // settings change, and rolled back if it then fails; see run_supervisor.go. A job runs once.

@@ -1,3 +1,7 @@
+// The secret family holds encryption, recipients, sharing rules and password detection. This file
+// serves the server and the CLI, so it may use only the shared files: api, config, format and os.
+// The others may also use the rest of the server, but not cli, client or run.
+//
 // This file encrypts and decrypts secrets, which are values in age's ASCII-armored format. The CLI
 // encrypts a secret before sending it and decrypts it on the machine that runs the application, so
 // nodes never store the plaintext or a private key. The API calls an encrypted value "sealed".

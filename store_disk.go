@@ -19,7 +19,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -344,27 +343,4 @@ func checkDirAccess(dir string) error {
 	}
 	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
 		err, os.Getuid(), os.Getgid(), shellQuote(top))
-}
-
-// syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
-func syncDir(dir string) error {
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-	return syncFile(dir)
-}
-
-// syncFile flushes a file to disk, including data written by other processes.
-func syncFile(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return f.Sync()
-}
-
-func fileExists(name string) bool {
-	_, err := os.Stat(name)
-	return err == nil
 }

@@ -11,7 +11,6 @@ import (
 	"iter"
 	"math/bits"
 	"slices"
-	"time"
 
 	"github.com/go-json-experiment/json"
 	"go.etcd.io/bbolt"
@@ -73,12 +72,6 @@ func (v *view) format() uint32 {
 }
 
 func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
-
-// formatTime formats Unix nanoseconds as RFC 3339 in UTC. It always writes nine fractional digits,
-// so the results sort chronologically.
-func formatTime(nanos int64) string {
-	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
-}
 
 // A view is a consistent read of the state. It is valid until the function that received it
 // returns, and so are the slices, records and iterators that its methods return.
