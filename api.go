@@ -9,8 +9,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 	"maps"
 	"math"
 	"net/http"
@@ -21,6 +19,9 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // An entry is one setting. It is stored in its wire format, so a read needs no encoding.
