@@ -1084,7 +1084,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	svc.waitForNote("2")
 	n.put(t, ns, "LEVEL", "bad")
 	revision := n.lastEvent(t, ns).Revision
-	svc.waitForStderr(fmt.Sprintf("of receiving %s@%d (LEVEL)", ns, revision))
+	svc.waitForStderr(fmt.Sprintf("after receiving %s@%d (LEVEL)", ns, revision))
 	svc.waitForNote("2")
 	if starts := strings.Join(svc.readNotes(), " "); starts != "1 2 bad 2" {
 		t.Errorf("got starts %q, want 1 2 bad 2", starts)
