@@ -214,7 +214,7 @@ func (m *merger) setInItem(holder string, at place, v layerValue, warn func(form
 	if whole.layer = v.layer; v.isSecret || isEncrypted(v.Value) {
 		whole.key, whole.isSecret, whole.isField = v.key, true, false
 	}
-	if isEncrypted(v.Value) { // whoever needs the plaintext must see that it is missing
+	if isEncrypted(v.Value) { // a caller that needs the plaintext must see that it is missing
 		whole.typedValue = v.typedValue
 	}
 	m.values[holder] = whole

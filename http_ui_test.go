@@ -883,7 +883,7 @@ func TestConsoleDrafts(t *testing.T) {
 	c.nodes[1].put(t, ns, "a", "news")
 	p.waitText("news", "tbody")
 
-	// After a lost response, a table catches up by itself, and a page can be loaded again.
+	// After a lost response, a table catches up automatically, and a page can be loaded again.
 	const dropOne = `(real => { window.fetch = (url, init) => url.includes('%s') ? (window.fetch = real, Promise.reject(new TypeError())) : real(url, init) })(fetch), 0`
 	p.evalString(fmt.Sprintf(dropOne, "audit/"+ns))
 	c.nodes[1].put(t, ns, "a", "missed")

@@ -390,7 +390,7 @@ func (n *raftNode) checkMembers(supports func(nodeStatus) bool) error {
 	return nil
 }
 
-// internalActor is the actor of what the cluster does by itself, such as a scheduled revert.
+// internalActor is the actor of what the cluster does automatically, such as a scheduled revert.
 const internalActor = "confman"
 
 // proposeInternal proposes a command on behalf of the cluster rather than a client.

@@ -237,7 +237,7 @@ func (n *raftNode) checkIn(g *trackedGroup, in checkIn, isApp []bool, since time
 	return response, rejected
 }
 
-// isCheckIn reports whether the request is the one POST that changes nothing by itself. It is sent
+// isCheckIn reports whether the request is the one POST that is not a write. It is sent
 // every few seconds, so it is logged and counted as a read is.
 func (c *request) isCheckIn() bool {
 	return c.isWrite() && c.route != nil && c.route.pattern == rolloutsPath
