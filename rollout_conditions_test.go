@@ -1,0 +1,132 @@
+//go:build integration
+
+// Mutation testing of rollout.go.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+// mutationHooks lets $CONFMAN_MUTANT, such as "17 true", decide what one marked expression yields.
+const mutationHooks = `
+var mutant, mutantValue = func() (id int, value bool) {
+	mutantfmt.Sscan(mutantos.Getenv("CONFMAN_MUTANT"), &id, &value)
+	return
+}()
+
+func mutateCondition(id int, value bool) bool { return id == mutant && mutantValue || id != mutant && value }
+
+func mutateStates(id int, states memberState) memberState {
+	if id == mutant {
+		return 0
+	}
+	return states
+}
+`
+
+// markConditions returns the innermost boolean expressions of a file's functions, and the members of
+// its sets of states, each with the hook that mutates it.
+func markConditions(file *ast.File) map[ast.Expr]string {
+	hooks := map[ast.Expr]string{}
+	mark := func(hook string, exprs ...ast.Expr) {
+		for _, e := range exprs {
+			b, isBinary := ast.Unparen(e).(*ast.BinaryExpr)
+			if !isBinary || !slices.Contains([]token.Token{token.LAND, token.LOR, token.OR}, b.Op) {
+				hooks[ast.Unparen(e)] = hook
+			}
+		}
+	}
+	ast.Inspect(file, func(node ast.Node) bool {
+		switch n := node.(type) {
+		case *ast.GenDecl:
+			return false
+		case *ast.IfStmt:
+			mark("mutateCondition", n.Cond)
+		case *ast.SwitchStmt:
+			for _, clause := range n.Body.List {
+				if n.Tag == nil {
+					mark("mutateCondition", clause.(*ast.CaseClause).List...)
+				}
+			}
+		case *ast.BinaryExpr:
+			switch n.Op {
+			case token.LAND, token.LOR:
+				mark("mutateCondition", n.X, n.Y)
+			case token.EQL, token.NEQ, token.LSS, token.LEQ, token.GTR, token.GEQ:
+				mark("mutateCondition", n)
+			case token.OR:
+				mark("mutateStates", n.X, n.Y)
+			}
+		}
+		return true
+	})
+	return hooks
+}
+
+// TestRolloutConditions makes each condition of rollout.go always true, and then always false, and
+// checks that TestRolloutSimulation fails. A condition that survives needs a scenario, or must go.
+func TestRolloutConditions(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	source, fset := text(t, "rollout.go"), token.NewFileSet()
+	file, err := parser.ParseFile(fset, "rollout.go", source, parser.SkipObjectResolution)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hooks, offset := markConditions(file), fset.File(file.Pos()).Offset
+	var exprs []ast.Expr
+	for e := range hooks {
+		exprs = append(exprs, e)
+	}
+	slices.SortFunc(exprs, func(a, b ast.Expr) int { return cmp.Or(cmp.Compare(a.Pos(), b.Pos()), cmp.Compare(b.End(), a.End())) })
+
+	insertions := map[int]string{offset(file.Name.End()): `; import (mutantfmt "fmt"; mutantos "os")`}
+	for i, e := range exprs {
+		insertions[offset(e.Pos())] += fmt.Sprintf("%s(%d, ", hooks[e], i+1)
+		insertions[offset(e.End())] += ")"
+	}
+	var marked []byte
+	for i := range len(source) {
+		marked = append(append(marked, insertions[i]...), source[i])
+	}
+	dir := t.TempDir()
+	mutated, overlay, exe := filepath.Join(dir, "rollout.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "test")
+	writeFile(t, mutated, string(marked)+mutationHooks)
+	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {"rollout.go": %q}}`, mutated))
+	runOrFail(t, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", exe, ".")
+
+	passes := func(mutant string) bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer cancel()
+		cmd := exec.CommandContext(ctx, exe, "-test.run", "^TestRolloutSimulation$", "-test.failfast")
+		cmd.Env = append(os.Environ(), "CONFMAN_LONG=", "CONFMAN_MUTANT="+mutant)
+		return cmd.Run() == nil
+	}
+	if !passes("") {
+		t.Fatal("TestRolloutSimulation fails without a mutation")
+	}
+	for i, e := range exprs {
+		for _, value := range []bool{false, true} {
+			if value && hooks[e] == "mutateStates" {
+				continue
+			}
+			at := fset.Position(e.Pos())
+			t.Run(fmt.Sprintf("%d:%d=%t", at.Line, at.Column, value), func(t *testing.T) {
+				if t.Parallel(); passes(fmt.Sprint(i+1, value)) {
+					t.Errorf("no test needs %s", source[offset(e.Pos()):offset(e.End())])
+				}
+			})
+		}
+	}
+}
