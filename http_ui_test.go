@@ -667,6 +667,62 @@ func TestConsoleRollingGroups(t *testing.T) {
 	limited.waitFor(`!$('failures')`)
 }
 
+// TestConsoleLockedOut checks that the last reports of a group, which outlive its API key, count nowhere.
+func TestConsoleLockedOut(t *testing.T) {
+	t.Parallel()
+	b, c, ns := openBrowser(t), startCluster(t, 1), "shop" // isolated, because every page shows a failure
+	n := c.nodes[0]
+	n.put(t, ns, "LEVEL", "1")
+	key := c.putAPIKey("old", `{"role":"reader","namespaces":["shop"]}`)
+	s := newShell(t, key, n)
+	s.startService("-rolling", "-healthy", "1s", ns, "--", "sh", "-c", noteScript)
+	s.waitForPrograms(ns, `running`)
+	p := b.openSignedIn(n, adminKey, "#/"+ns)
+	const instances = `import('./console/programs.js').then(m => m.loadInstances('shop'))`
+	p.waitFor(instances + `.then(({groups}) => groups.length === 1)`)
+	prefix := p.evalString(instances + `.then(({groups}) => groups[0].idPrefix)`)
+	keepReporting(t, n, key, ns, programReport{ID: prefix + "x", Name: "sh@broken", State: stateFailed})
+	p.waitFor(instances + `.then(({items}) => items.length === 2)`)
+	review := func(level string) {
+		t.Helper()
+		p.visit("#/" + ns + "/LEVEL")
+		p.fill("Value", level)
+		p.review()
+	}
+	checkLacks := func(id, pattern string) {
+		t.Helper()
+		if got := p.evalString(`$('` + id + `')?.innerText ?? ''`); regexp.MustCompile(pattern).MatchString(got) {
+			t.Errorf("#%s shows %q, want no match for %s", id, got, pattern)
+		}
+	}
+
+	// The group is locked out between the review and the save.
+	review("2")
+	p.waitText("Roll back if it fails", "#dialog")
+	if resp, err := do("DELETE", n.url+"/api/v1/keys/old", adminKey, ""); err != nil || resp.status != http.StatusNoContent {
+		t.Fatalf("revoking the API key: got %v, %v", resp, err)
+	}
+	p.waitFor(instances + `.then(({lockedOut}) => lockedOut.length === 1)`)
+	p.click("Save")
+	p.waitSaved()
+	p.waitFor(`state.guardedChanges === 0`)
+	checkLacks("toast", `Gone|instance`)
+	checkValues(t, n, ns, map[string]string{"LEVEL": "2"})
+
+	p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => true)`)
+	checkLacks("failures", `.`)
+	p.visit("#/" + ns)
+	p.click("Applications")
+	p.waitText("API key old no longer has access, so its instances of sh may still run old settings.")
+	checkLacks("total", `instance`)
+
+	// A review names only the instances that still have access.
+	keepReporting(t, n, readerKey, ns, programReport{ID: "a", Name: "api@a", State: stateRunning})
+	p.waitFor(instances + `.then(({others}) => others.some(({id}) => id === 'a'))`)
+	review("3")
+	p.waitText("Will restart: api@a.", "#dialog")
+}
+
 // TestConsoleWatches sends the reports of two instances, to check the watch on each saved change.
 func TestConsoleWatches(t *testing.T) {
 	t.Parallel()

@@ -1,7 +1,7 @@
 // The application instances that use a namespace, as they report themselves.
 
 import {noAccess, namespaceHeader} from './tables.js'
-import {loadPrograms} from './programs.js'
+import {loadInstances} from './programs.js'
 import {ignoreOutage} from './store.js'
 import {badge, callout, codeBlock, emptyState, recordCell, recordTable, revisionLink} from './components.js'
 import {canRead, viewHref} from './state.js'
@@ -30,6 +30,9 @@ function instanceRow(ns, {name, actor, state, since, until, revision, reason}) {
     recordCell('Reason', reason ? h('p', reason) : h('span.muted', '–')))
 }
 
+const lockedOutWarning = ({actor, command}) => callout('warning',
+  `API key ${actor} no longer has access, so its instances of ${command} may still run old settings.`)
+
 /** @type {import('./router.js').View} */
 export async function applicationsView(route, signal) {
   const {ns} = route
@@ -42,7 +45,7 @@ export async function applicationsView(route, signal) {
     codeBlock(runCommand(ns))))
 
   async function load() {
-    const {items, unreadNodes} = await loadPrograms(ns)
+    const {items, lockedOut, unreadNodes} = await loadInstances(ns)
     items.sort((a, b) => urgency(a) - urgency(b) || a.name.localeCompare(b.name, 'en'))
     const signatureOf = ({id, actor, state, since, until, revision, reason}) =>
       JSON.stringify([id, actor, state, since, until, revision, reason])
@@ -52,7 +55,7 @@ export async function applicationsView(route, signal) {
     const tallies = [...Map.groupBy(items, ({state}) => states[state]?.[0] ?? state)]
       .map(([label, {length}]) => `${length} ${label}`)
     patch(total, items.length > 0 && `${count(items.length, 'instance')}: ${tallies.join(', ')}`)
-    patch(warning,
+    patch(warning, lockedOut.map(lockedOutWarning),
       unreadNodes && callout('warning', `Instances connected to ${unreadNodes.join(', ')} could not be listed.`))
   }
 

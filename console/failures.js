@@ -1,6 +1,6 @@
 // Failed rollouts: finding them, and the notice that describes one.
 
-import {loadRollouts, isMemberOf} from './programs.js'
+import {loadRollouts, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
 import {quiet, send, getAll} from './api.js'
 import {button, linkButton, revisionLink} from './components.js'
@@ -64,10 +64,10 @@ export const pollFailures = coalesce(async () => {
     send({path: '/programs', query: {state: 'failed', limit: 10000, stale: true}}, quiet).catch(ignoreOutage),
   ])
   if (!response || !rollouts?.known) return
-  const reports = response.body.items, groups = rollouts.items
+  const reports = outside(rollouts.lockedOut, response.body.items), groups = rollouts.items
   const all = [
     ...groups.filter(({state}) => ['failed', 'paused'].includes(state)),
-    ...await failuresOfReports(reports.filter(report => !groups.some(isMemberOf(report)))),
+    ...await failuresOfReports(outside(groups, reports)),
   ]
   // One change can break several applications.
   const causeOf = failure => JSON.stringify(!blamedLayers(failure).length ? failure.layers.map(layer => layer.namespace)

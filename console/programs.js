@@ -8,27 +8,36 @@ import {state} from './state.js'
  * Returns the instances that use a namespace (items) and the nodes whose instances could not be
  * listed (unreadNodes). It throws if the request fails.
  */
-export async function loadPrograms(ns) {
-  if (!state.namespaces.has(ns)) return {items: []}
+async function loadPrograms(ns) {
   return (await send({path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}, quiet)).body
 }
 
-/** Returns the leader's verdicts on the groups of -rolling instances. An older node has none. */
-export const loadRollouts = async query =>
-  (await send({path: '/rollouts', query}, quiet).catch(ifMissing(null)))?.body ?? {known: true, items: []}
+/**
+ * Returns the leader's verdicts on the groups of -rolling instances (items), and the groups whose
+ * API key has lost its access (lockedOut). An older node has none.
+ */
+export async function loadRollouts(query) {
+  const response = await send({path: '/rollouts', query}, quiet).catch(ifMissing(null))
+  return {known: true, items: [], lockedOut: [], ...response?.body}
+}
 
 export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.startsWith(group.idPrefix)
 export const layerOf = (group, ns) => group.layers.find(({namespace}) => namespace === ns)
 
+/** Returns the reports of the instances that are in none of the groups. */
+export const outside = (groups, reports) => reports.filter(report => !groups.some(isMemberOf(report)))
+
 /**
  * Like loadPrograms, but the result also has the leader's groups, and the instances outside them
- * (others). With a revision, each group has its outcome.
+ * (others). With a revision, each group has its outcome. It omits the members of locked-out groups,
+ * whose last reports outlive their API key.
  */
 export async function loadInstances(ns, revision) {
-  if (!state.namespaces.has(ns)) return {items: [], groups: [], others: []}
-  const [list, {items: groups, known, replacedIn}] =
+  if (!state.namespaces.has(ns)) return {items: [], groups: [], others: [], lockedOut: []}
+  const [list, {items: groups, lockedOut, known, replacedIn}] =
     await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])
-  return {...list, groups, known, replacedIn, others: list.items.filter(item => !groups.some(isMemberOf(item)))}
+  const items = outside(lockedOut, list.items)
+  return {...list, items, groups, lockedOut, known, replacedIn, others: outside(groups, items)}
 }
 
 const restarts = ({state}) => state !== 'next-start' // jobs and shells do not

@@ -1,7 +1,7 @@
 // Follows the rollout of a change that this tab saved, and rolls it back if the user asked for that.
 
 import {pollFailures} from './failures.js'
-import {loadInstances, listNames, layerOf, isMemberOf} from './programs.js'
+import {loadInstances, listNames, layerOf, isMemberOf, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
 import {quiet, configPath, send} from './api.js'
 import {revisionLink, toast, lastingToast, toastDuration} from './components.js'
@@ -38,10 +38,11 @@ function describeReports(failed, gone) {
  * @param {SavedChange} change
  */
 function assess({ns, revision, before}, now) {
-  const isListed = old => now.groups.some(({actor, idPrefix}) => actor === old.actor && idPrefix === old.idPrefix)
+  // A group that has been locked out since the save has not vanished, and its members are not gone.
+  const listed = [...now.groups, ...now.lockedOut]
+  const isListed = old => listed.some(({actor, idPrefix}) => actor === old.actor && idPrefix === old.idPrefix)
   const vanished = before.groups.filter(old => !isListed(old))
-  const items = now.others.filter(item => !vanished.some(isMemberOf(item)))
-  const others = tally({...now, items}, before.others, revision)
+  const others = tally({...now, items: outside(vanished, now.others)}, outside(now.lockedOut, before.others), revision)
   const gone = [...others.gone, ...before.items.filter(item => vanished.some(isMemberOf(item)))]
 
   // An instance that has passed may have died since, or moved on to other values.
