@@ -175,7 +175,7 @@ func TestManualWords(t *testing.T) {
 	same(t, "headers", slices.DeleteFunc(found(source, `"`+header+`"`), func(h string) bool { return slices.Contains(peerHeaders, h) }), found(api, header))
 
 	const variable = `(CONFMAN_[A-Z_]+)`
-	testOnly := []string{"CONFMAN_NODE", "CONFMAN_HANDLER"} // set by the tests themselves
+	testOnly := []string{"CONFMAN_NODE", "CONFMAN_HANDLER", "CONFMAN_MUTANT"} // set by the tests themselves
 	variables := found(source+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
 	variables = slices.Sorted(slices.Values(append(variables, stagedFileVariable))) // set, not read
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(testOnly, v) }), found(manual(t), variable))
