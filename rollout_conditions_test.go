@@ -6,7 +6,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -16,7 +15,6 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 )
 
 // mutationHooks lets $CONFMAN_MUTANT, such as "17 true", decide what one marked expression yields.
@@ -76,7 +74,8 @@ func markConditions(file *ast.File) map[ast.Expr]string {
 }
 
 // TestRolloutConditions makes each condition of rollout.go always true, and then always false, and
-// checks that TestRolloutSimulation fails. A condition that survives needs a scenario, or must go.
+// checks that TestRolloutDecisions or TestRolloutSimulation fails. A condition that survives needs a
+// scenario, or must go.
 func TestRolloutConditions(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	source, fset := text(t, "rollout.go"), token.NewFileSet()
@@ -107,14 +106,14 @@ func TestRolloutConditions(t *testing.T) {
 	runOrFail(t, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", exe, ".")
 
 	passes := func(mutant string) bool {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-		defer cancel()
-		cmd := exec.CommandContext(ctx, exe, "-test.run", "^TestRolloutSimulation$", "-test.failfast")
-		cmd.Env = append(os.Environ(), "CONFMAN_LONG=", "CONFMAN_MUTANT="+mutant)
-		return cmd.Run() == nil
+		return !slices.ContainsFunc([]string{"TestRolloutDecisions", "TestRolloutSimulation"}, func(test string) bool {
+			cmd := exec.Command(exe, "-test.run", test, "-test.failfast", "-test.short", "-test.parallel", "1", "-test.timeout", "10m")
+			cmd.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1", "CONFMAN_MUTANT="+mutant)
+			return cmd.Run() != nil
+		})
 	}
 	if !passes("") {
-		t.Fatal("TestRolloutSimulation fails without a mutation")
+		t.Fatal("the tests fail without a mutation")
 	}
 	for i, e := range exprs {
 		for _, value := range []bool{false, true} {

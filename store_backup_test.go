@@ -424,6 +424,23 @@ func TestReleasedFormat4(t *testing.T) {
 	})
 }
 
+// TestReleasedFormat5 opens data that has the record of a failed rollout, and no sharing rule. Its
+// backup has no record.
+func TestReleasedFormat5(t *testing.T) {
+	checkReleasedFormat(t, "testdata/released/5.tar.gz", func(t *testing.T, n *node) {
+		if strings.HasSuffix(t.Name(), "/restored") {
+			if list := n.rollouts(t, adminKey, ""); len(list.Items)+len(list.LockedOut) > 0 {
+				t.Errorf("got %+v, want no group", list)
+			}
+			return
+		}
+		v := n.waitForRollout(t, "web", rolloutFailed, 0)
+		if layer := v.layer("web"); v.Actor != "web" || layer.Good != 3 || layer.Failed == nil || !strings.Contains(v.Reason, "-probe failed") {
+			t.Errorf("got %+v, want the rejection and the last good settings", v)
+		}
+	})
+}
+
 // checkReleasedFormat checks that data can be opened, rebuilt from the log and restored from a
 // backup. The archive contains the data directory of a node, a backup of it, and the expected
 // output: the settings now and at revision 3, and the event hashes.

@@ -1,0 +1,200 @@
+// Tests of a group's record on a real leader: who can affect it, and what becomes of it.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// TestRolloutLockOut checks that a failed group falls silent when its credential loses access, and
+// that a new one with the same principal finds its record.
+func TestRolloutLockOut(t *testing.T) {
+	t.Parallel()
+	issuer := newFakeIssuer(t)
+	c := startCluster(t, 1, func(doc map[string]any) {
+		doc["Auth"].(map[string]any)["Url"] = clusterURL
+		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "pods", "Url": issuer.url}}
+	})
+	n := c.nodes[0]
+	const bySecret, byJWT = `{"role":"reader"}`, `{"role":"reader","issuer":"pods","claims":{"sub":"NS"}}`
+	tests := []struct{ ns, policy, method, query, body string }{
+		{"revoked", bySecret, "DELETE", "", ""},
+		{"rotated", bySecret, "PUT", "?rotate=0s", ""},
+		{"expired", bySecret, "PUT", "", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`},
+		{"narrowed", bySecret, "PUT", "", `{"role":"reader","namespaces":["other"]}`},
+		{"jwt-revoked", byJWT, "DELETE", "", ""},
+		{"jwt-claims", byJWT, "PUT", "", `{"role":"reader","claims":{"sub":"other"}}`},
+	}
+	grant := func(ns, policy string) string {
+		if key := c.putAPIKey(ns, strings.ReplaceAll(policy, "NS", ns)); key != "" {
+			return key
+		}
+		return issuer.sign(`{}`, "sub", ns, "exp", time.Now().Add(time.Hour).Unix())
+	}
+	waitForLockOut := func(t *testing.T, ns string) {
+		eventually(t, waitTimeout, func() error {
+			if list := n.rollouts(t, adminKey, "namespace="+ns); !list.Known || len(list.Items) > 0 || len(list.LockedOut) != 1 {
+				return fmt.Errorf("got %+v, want one group that is locked out", list)
+			}
+			return nil
+		})
+	}
+
+	played := make([]*playedInstance, len(tests))
+	t.Run("lock", func(t *testing.T) {
+		for i, test := range tests {
+			t.Run(test.ns, func(t *testing.T) {
+				t.Parallel()
+				n.put(t, test.ns, "A", "good")
+				played[i] = playInstance(t, n, grant(test.ns, test.policy), test.ns)
+				n.put(t, test.ns, "A", "bad")
+				played[i].reject(played[i].latest())
+				if resp := n.request(t, test.method, "/api/v1/keys/"+test.ns+test.query, test.body); resp.status/100 != 2 {
+					t.Fatal(resp)
+				}
+				waitForLockOut(t, test.ns)
+				code, _, stderr := newShell(t, adminKey, n).run("", "set", test.ns, "B=1", "-wait", "1m", "-rollback")
+				if code != 0 || !strings.Contains(stderr, "no longer has access") || strings.Contains(stderr, "failed") {
+					t.Errorf("-wait: got status %d and %q, want only a warning", code, stderr)
+				}
+			})
+		}
+	})
+	if t.Failed() {
+		return
+	}
+	eventually(t, waitTimeout, func() error {
+		if got := found(string(n.request(t, "GET", "/metrics", "").body), `confman_rollouts{state="\w+"} (\d+)`); fmt.Sprint(got) != "[0]" {
+			return fmt.Errorf("got the gauges %v, want no alert", got)
+		}
+		return nil
+	})
+
+	n.stop()
+	n.start()
+	c.waitReady()
+	for i, test := range tests {
+		waitForLockOut(t, test.ns)
+		n.request(t, "DELETE", "/api/v1/keys/"+test.ns, "")
+		p, good := played[i], played[i].record.Good
+		p.tb, p.key = t, grant(test.ns, test.policy)
+		p.in.ID, p.in.instanceStatus = "r1-b", instanceStatus{Health: healthTrying}
+		p.until(func(r groupView) bool { return r.Good.is(good) && r.Failure.Rejected != nil })
+		if list := n.rollouts(t, adminKey, "namespace="+test.ns); list.LockedOut != nil {
+			t.Errorf("%s: got %+v, want no lock-out after a check-in", test.ns, list)
+		}
+	}
+}
+
+// TestCheckInCannotForgeRecord checks that the record in a check-in has no effect, and that one
+// principal's groups take only its own share of the leader's memory.
+func TestCheckInCannotForgeRecord(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "forged-record"
+	past := n.put(t, ns, "A", "past").Revision
+	latest := revisions{n.put(t, ns, "A", "latest").Revision}
+	p := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
+	forge := func(command string) (response checkInResponse, status int) {
+		resp, err := do("POST", n.url+rolloutsPath, p.key, fmt.Sprintf(`{"command":%q,"layers":[%q],"id":"r1-forged","name":"x",
+			"seq":1,"health":"trying","record":{"version":9000000000000000000,"good":[%d],"target":[%[3]d],"halt":"rejection"}}`, command, ns, past))
+		if err != nil {
+			t.Fatal(err)
+		}
+		json.Unmarshal(resp.body, &response)
+		return response, resp.status
+	}
+	if response, _ := forge("node"); !response.Record.Good.is(latest) || !response.Record.Target.is(latest) || response.Record.Halt != "" {
+		t.Errorf("got %+v, want the leader's own record", response)
+	}
+
+	for i, status := 0, 0; status != http.StatusTooManyRequests; i++ {
+		if _, status = forge(fmt.Sprint("command", i)); i > 1000 {
+			t.Fatalf("got status %d after %d groups, want 429", status, i)
+		}
+	}
+	playInstance(t, n, n.addKey(t, ns+"-other", "reader", ns), ns)
+}
+
+func TestSaveAllowance(t *testing.T) {
+	t.Parallel()
+	table, now := rolloutTable{paidUntil: map[string]time.Time{}}, time.Now()
+	spend := func(principal string) (writes int) {
+		for writes < 1000 && table.spendSave(principal, now) {
+			writes++
+		}
+		return writes
+	}
+	if web, api := spend("web"), spend("api"); web != 600 || api != 600 {
+		t.Errorf("got %d and %d writes at once, want 600 for each principal", web, api)
+	}
+	if now = now.Add(time.Second); spend("web") != 10 {
+		t.Error("want 10 more writes after a second")
+	}
+	if now = now.Add(time.Hour); spend("web") != 600 {
+		t.Error("want no more than 600 writes after a long pause")
+	}
+}
+
+// TestRolloutNeedsEveryNode checks that no turn is granted until every node has confirmed that it can
+// apply the first record, and that a new leader has that record before any instance checks in.
+func TestRolloutNeedsEveryNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	good := revisions{leader.put(t, "web", "A", "good").Revision}
+	followers[0].stop()
+	p := &playedInstance{tb: t, node: leader, key: adminKey, in: checkIn{Command: "node", Layers: []string{"web"}, ID: "r1-a", Name: "node@web1"}}
+	p.in.Running, p.in.Health = good, healthOK
+	waitFor := func(matches func(checkInResponse) bool) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			if response, err := p.checkIn(); err != nil || !matches(response) {
+				return fmt.Errorf("got %+v (%v)", response, err)
+			}
+			return nil
+		})
+	}
+	waitFor(func(r checkInResponse) bool { return r.Record.Good.is(good) })
+	target := revisions{leader.put(t, "web", "A", "next").Revision}
+	waitFor(func(r checkInResponse) bool {
+		if r.Turn || !r.Rebuilding {
+			t.Fatalf("got %+v, which the store does not have", r)
+		}
+		v := leader.rollouts(t, adminKey, "").Items[0]
+		return r.Record.Target.is(target) && v.State == rolloutPaused && strings.Contains(v.Reason, followers[0].id)
+	})
+	followers[0].start()
+	waitFor(func(r checkInResponse) bool { return r.Turn })
+
+	leader.kill()
+	v := c.leader().waitForRollout(t, "web", rolloutFailed, 0)
+	if !strings.Contains(v.Reason, "node@web1 disappeared") || v.layer("web").Good != good[0] {
+		t.Errorf("got %+v, want the first turn remembered", v)
+	}
+}
+
+// TestGroupWriteNeedsItsTerm checks that a record from an earlier term has no effect, not even on the format.
+func TestGroupWriteNeedsItsTerm(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	for term, wantStored := range []bool{false, true} {
+		entries := ts.logEntries(&command{Op: opRollout, Group: &groupWrite{Term: uint64(term), Key: "a", Value: "{}"}})
+		entries[0].Term = 1
+		results, err := ts.st.apply(entries)
+		if err != nil {
+			t.Fatal(err)
+		}
+		groups, _ := inView(ts.st, (*view).storedGroups)
+		format, _ := inView(ts.st, (*view).format)
+		err = results[0].([]*result)[0].err
+		if (err == nil) != wantStored || (len(groups) == 1) != wantStored || (format == rolloutFormat) != wantStored {
+			t.Errorf("term %d: got error %v, %d groups and format %d", term, err, len(groups), format)
+		}
+	}
+}
