@@ -21,6 +21,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -758,11 +759,18 @@ func TestEmptyRoot(t *testing.T) {
 	}
 }
 
-// TestRollingUpgradeAndRollback checks that nodes of the previous release and of this one work
+// TestRollingUpgradeAndRollback checks that nodes of an earlier release and of this one work
 // together and accept the CLI's writes, whichever of them is the leader.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
-	previous := releaseBinary(t, previousRelease)
+	for _, commit := range []string{previousRelease, format4Release} {
+		t.Run(commit, func(t *testing.T) { testRollingUpgradeAndRollback(t, commit) })
+	}
+}
+
+func testRollingUpgradeAndRollback(t *testing.T, commit string) {
+	t.Parallel()
+	previous := releaseBinary(t, commit)
 	c := newCluster(t, 3, fastElections)
 	for _, n := range c.nodes {
 		n.exe = previous
@@ -784,6 +792,98 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			c.converge()
 		}
 	}
+}
+
+// TestUpgradeDuringRollout upgrades the nodes from format4Release while a rollout is open. The
+// supervisors stay on that release and keep running.
+func TestUpgradeDuringRollout(t *testing.T) {
+	t.Parallel()
+	start := func(t *testing.T) *appGroup {
+		t.Parallel()
+		old := releaseBinary(t, format4Release)
+		c := newCluster(t, 3, stableLeader) // an old leader would grant turns
+		for _, n := range c.nodes {
+			n.exe = old
+		}
+		c.start()
+		return (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
+	}
+	// upgradeAll lets a new node lead before it upgrades the last one. Although release lets the
+	// rollout continue, the value must not spread while that node is old.
+	upgradeAll := func(g *appGroup, release func(), level string, exposed int) {
+		upgrade := func(n *node) {
+			n.stop()
+			n.exe = ""
+			n.start()
+			g.c.waitReady()
+		}
+		wantPaused := func() {
+			eventually(g.t, waitTimeout, func() error {
+				if v := g.waitFor(rolloutPaused); !strings.Contains(v.Reason, "cannot store") {
+					return fmt.Errorf("got %+v, want a leader that cannot store the rollout", v)
+				}
+				return nil
+			})
+		}
+		oldLeader, followers := g.c.roles()
+		upgrade(followers[0])
+		upgrade(followers[1])
+		oldLeader.moveLeader(g.t, followers[0])
+		wantPaused()
+		release()
+		g.waitForProbes()
+		wantPaused()
+		g.wantExposed(level, exposed)
+		upgrade(oldLeader)
+	}
+
+	t.Run("good change", func(t *testing.T) {
+		g := start(t)
+		release := g.linger(g.instances...)
+		g.set("2")
+		g.passOne()
+		upgradeAll(g, release, "2", 2) // the second instance already has its turn
+		g.wantSettled("2")
+
+		// From now on, the way back is a restore.
+		backup := g.c.leader().backup(t, "?consistent").file
+		g.c.checkAndStop()
+		runOld := func(n *node, args ...string) ([]byte, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+			defer cancel()
+			cmd := exec.CommandContext(ctx, g.exe, slices.Concat(n.args, args)...)
+			cmd.Dir = n.cwd
+			return cmd.CombinedOutput()
+		}
+		for _, n := range g.c.nodes {
+			if out, err := runOld(n); err == nil || !bytes.Contains(out, []byte("unsupported format 00000005")) {
+				t.Errorf("downgrade of %s: got %v, %s", n.id, err, out)
+			}
+		}
+		c := newCluster(t, 1)
+		n := c.nodes[0]
+		if out, err := runOld(n, "-restore", backup); err != nil {
+			t.Fatalf("restore: %v: %s", err, out)
+		}
+		n.exe = g.exe
+		c.start()
+		if got := n.get(t, "shop", "LEVEL").Value; got != "2" {
+			t.Errorf("restored LEVEL=%s, want 2", got)
+		}
+	})
+
+	t.Run("bad change", func(t *testing.T) {
+		g := start(t)
+		release := g.create("hold")
+		g.set("sick")
+		g.waitFor(rolloutPaused)
+		upgradeAll(g, release, "sick", 1)
+		g.wantSettled("1")
+		g.wantExposed("sick", 1)
+		if e := g.c.leader().lastEvent(t, "shop"); e.Actor != "shop" || !strings.Contains(e.Comment, "-probe failed") {
+			t.Errorf("got %+v, want a rollback by the application", e)
+		}
+	})
 }
 
 // TestUpgradeFromOlderRelease checks that the CLI and a node refuse nodes from before previousRelease
@@ -822,6 +922,9 @@ func TestUpgradeFromOlderRelease(t *testing.T) {
 
 // previousRelease is the oldest commit whose nodes and servers this version works with.
 const previousRelease = "3d21f5b"
+
+// format4Release is the last release whose leader does not store the records of rollouts.
+const format4Release = "ee482c3"
 
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map

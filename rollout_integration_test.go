@@ -1,25 +1,33 @@
 //go:build integration
 
-// Tests of rollouts with real instances, whose API key has the role app. The writer passes no flag.
+// Tests of rollouts with real instances, whose API key usually has the role app. The writer passes
+// no flag.
 
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 )
 
 // The application of an appGroup has its value in the file conf. $SHARED is a directory that stands
 // for what the instances have in common.
 const (
 	// appScript notes each value that it loads. The first instance with "slow" crashes once a second
-	// one has it.
+	// one has it. It cannot stop while there is a file named linger, exits with 0 on SIGUSR2, and
+	// crashes at startup if $BROKEN is set.
 	appScript = `load() { level=$(cat conf); echo "$level" >>notes; }
-trap load USR1; trap 'kill $!; exit' TERM; load
+linger() { while [ -e linger ]; do : >lingering; sleep 0.1; done; }
+trap load USR1; trap 'linger; kill $!; exit' TERM; trap 'kill $!; exit 0' USR2; load
+if [ "$BROKEN" ]; then sleep 0.5; exit 3; fi
 if [ "$level" = slow ]; then
 	echo >>"$SHARED/slow"
 	if mkdir "$SHARED/first"; then until [ "$(wc -l <"$SHARED/slow")" -gt 1 ]; do sleep 0.1; done; exit 3; fi
@@ -28,7 +36,7 @@ while :; do sleep 600 & wait; done`
 
 	// appProbe fails during an outage, with a revoked value, and two times in three with "flaky". While
 	// there is a file named hold, it also fails in an instance that has had "sick".
-	appProbe = `read -r level <conf; cd "$SHARED"
+	appProbe = `echo >>probes; read -r level <conf; cd "$SHARED"
 [ ! -e outage ] && [ ! -e "revoked-$level" ] && [ "$level" != sick ] || exit 1
 [ -e hold ] && grep -q sick "$OLDPWD/notes" && exit 1
 [ "$level" != flaky ] || { echo >>flaky; [ $(($(wc -l <flaky) % 3)) = 0 ]; }`
@@ -46,6 +54,7 @@ type appGroup struct {
 	t         *testing.T
 	c         *cluster
 	key, mode string
+	exe       string // of the supervisors; defaults to the test binary
 	shared    string
 	instances []*service
 }
@@ -53,9 +62,14 @@ type appGroup struct {
 // startAppGroup starts a cluster, and four instances that have passed LEVEL=1 in the namespace shop.
 func startAppGroup(t *testing.T, nodes int, mode string) *appGroup {
 	t.Parallel()
-	g := &appGroup{t: t, c: startCluster(t, nodes), mode: mode, shared: t.TempDir()}
+	return (&appGroup{t: t, c: startCluster(t, nodes), mode: mode}).start("app")
+}
+
+// start starts the instances of startAppGroup, with an API key that has the given role.
+func (g *appGroup) start(role string) *appGroup {
+	g.shared = g.t.TempDir()
 	g.set("1")
-	g.key = g.c.putAPIKey("shop", `{"role":"app","namespaces":["shop"]}`)
+	g.key = g.c.putAPIKey("shop", `{"role":"`+role+`","namespaces":["shop"]}`)
 	for range 4 {
 		g.addHost()
 	}
@@ -63,14 +77,110 @@ func startAppGroup(t *testing.T, nodes int, mode string) *appGroup {
 	return g
 }
 
-func (g *appGroup) addHost() *service {
+// addHost starts an instance on a host without a cache. env overrides its environment.
+func (g *appGroup) addHost(env ...string) *service {
 	first := len(g.instances) % len(g.c.nodes)
 	s := newShell(g.t, g.key, slices.Concat(g.c.nodes[first:], g.c.nodes[:first])...)
-	s.env = append(s.env, "HOME="+s.dir, "SHARED="+g.shared)
-	svc := s.startService(slices.Concat([]string{"-rolling", "-healthy", "2s", "-probe", appProbe, "-file", "LEVEL=conf", "shop"}, appModes[g.mode])...)
+	s.env = slices.Concat(s.env, []string{"HOME=" + s.dir, "SHARED=" + g.shared}, env)
+	args := []string{"-rolling", "-healthy", "2s", "-probe", appProbe, "-file", "LEVEL=conf", "shop"}
+	if g.mode == "restart" {
+		args = append(args, "-kill", "1h") // see linger
+	}
+	svc := s.prepareService(append(args, appModes[g.mode]...)...)
+	svc.cmd.Path = cmp.Or(g.exe, svc.cmd.Path)
+	svc.start()
 	g.instances = append(g.instances, svc)
 	return svc
 }
+
+// remove stops counting an instance as a member.
+func (g *appGroup) remove(svc *service) {
+	g.instances = slices.DeleteFunc(g.instances, func(other *service) bool { return other == svc })
+}
+
+// restart starts the successor of an instance that has exited, on the same host.
+func (g *appGroup) restart(svc *service, env ...string) *service {
+	g.remove(svc)
+	return g.addHost(slices.Concat(svc.cmd.Env, env)...)
+}
+
+// powerOff kills a supervisor and its descendants, so that none of them can report it.
+func (g *appGroup) powerOff(svc *service) {
+	svc.cmd.Process.Signal(syscall.SIGSTOP)
+	all, pids := processes(), []int{svc.cmd.Process.Pid}
+	for i := 0; i < len(pids); i++ {
+		for _, p := range all {
+			if p.parent == pids[i] {
+				pids = append(pids, p.pid)
+			}
+		}
+	}
+	for _, pid := range pids {
+		syscall.Kill(pid, syscall.SIGKILL)
+	}
+	svc.cmd.Wait()
+	g.remove(svc)
+}
+
+// linger prevents the applications from stopping, which holds a rollout at the start of each turn.
+// It returns a function that releases them all.
+func (g *appGroup) linger(instances ...*service) (release func()) {
+	instances = slices.Clone(instances)
+	for _, svc := range instances {
+		writeFile(g.t, svc.path("linger"), "")
+	}
+	release = func() {
+		for _, svc := range instances {
+			os.Remove(svc.path("linger"))
+		}
+	}
+	g.t.Cleanup(release)
+	return release
+}
+
+// waitForLingering returns an instance whose application has been told to stop, and still lingers.
+func (g *appGroup) waitForLingering() (svc *service) {
+	g.t.Helper()
+	eventually(g.t, waitTimeout, func() error {
+		for _, svc = range g.instances {
+			if fileExists(svc.path("linger")) && fileExists(svc.path("lingering")) {
+				return nil
+			}
+		}
+		return fmt.Errorf("no application is stopping: %+v", g.c.leader().rollouts(g.t, adminKey, ""))
+	})
+	return svc
+}
+
+// passOne lets the instance whose turn it is pass, and returns it once the next one lingers.
+func (g *appGroup) passOne() *service {
+	g.t.Helper()
+	svc := g.waitForLingering()
+	os.Remove(svc.path("linger"))
+	g.waitForLingering()
+	return svc
+}
+
+// waitForProbes waits until every instance has had time to pass, check in and take a turn, if it
+// were offered one. It counts probes, so it takes longer on a slow machine.
+func (g *appGroup) waitForProbes() {
+	g.t.Helper()
+	const want = 8
+	for _, svc := range g.instances {
+		os.Remove(svc.path("probes"))
+	}
+	for _, svc := range g.instances {
+		eventually(g.t, waitTimeout, func() error {
+			if lines, _ := os.ReadFile(svc.path("probes")); len(lines) < want {
+				return fmt.Errorf("got %d probes, want %d", len(lines), want)
+			}
+			return nil
+		})
+	}
+}
+
+// path returns the path of a file in the service's working directory.
+func (svc *service) path(name string) string { return filepath.Join(svc.cmd.Dir, name) }
 
 func (g *appGroup) set(level string) { g.c.leader().put(g.t, "shop", "LEVEL", level) }
 
@@ -115,6 +225,24 @@ func (g *appGroup) wantSettled(level string) {
 	for _, svc := range g.instances {
 		svc.checkFile("conf", level)
 	}
+}
+
+// wantGood waits until the group has passed a value, which must stay stored. Unlike wantSettled, it
+// does not wait for newcomers. It calls meanwhile between attempts.
+func (g *appGroup) wantGood(level string, meanwhile func()) {
+	g.t.Helper()
+	eventually(g.t, waitTimeout, func() error {
+		meanwhile()
+		n := g.c.leader()
+		list, last := n.rollouts(g.t, adminKey, ""), n.lastEvent(g.t, "shop")
+		if *last.NewValue != level {
+			g.t.Fatalf("LEVEL=%s was rolled back: %s", level, last.raw)
+		}
+		if len(list.Items) != 1 || list.Items[0].layer("shop").Good != last.Revision {
+			return fmt.Errorf("got %+v, want a group that has passed revision %d", list, last.Revision)
+		}
+		return nil
+	})
 }
 
 // TestRolloutDuringOutage checks that an outage neither lets a bad change spread, nor undoes a good one.
@@ -201,4 +329,127 @@ func TestRolloutReturn(t *testing.T) {
 	g.wantExposed("1", 1)
 	g.set("2")
 	g.wantSettled("2")
+}
+
+// TestRolloutDespiteChurn checks that a good change reaches the long-lived instances and becomes the
+// group's last good settings, whatever happens to another instance.
+func TestRolloutDespiteChurn(t *testing.T) {
+	t.Parallel()
+	// Each case starts to disturb an instance, and returns a function that keeps doing so.
+	for name, disturb := range map[string]func(g *appGroup, svc *service) func(){
+		"draining": func(g *appGroup, svc *service) func() {
+			g.linger(svc)
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			g.waitForLingering()
+			return func() {}
+		},
+		"crash loop": func(g *appGroup, svc *service) func() {
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			svc.cmd.Wait()
+			crash := func() {
+				svc = g.restart(svc, "BROKEN=1")
+				defer time.AfterFunc(waitTimeout, func() { svc.cmd.Process.Kill() }).Stop()
+				svc.waitForExit(3)
+			}
+			crash()
+			return crash
+		},
+		"replaced": func(g *appGroup, svc *service) func() {
+			var due time.Time
+			replace := func() {
+				if time.Now().Before(due) {
+					return
+				}
+				next := g.addHost() // the two overlap, so there is always a newcomer
+				svc.cmd.Process.Signal(syscall.SIGTERM)
+				svc.cmd.Wait()
+				// Some live long enough to become healthy.
+				svc, due = next, time.Now().Add(time.Duration(1+len(g.instances)%2*4)*time.Second)
+			}
+			replace()
+			return replace
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := startAppGroup(t, 1, "restart")
+			longLived := slices.Clone(g.instances[1:])
+			churn := disturb(g, g.instances[0])
+			g.set("2")
+			g.wantGood("2", churn)
+			for _, svc := range longLived {
+				svc.waitForNote("2")
+			}
+		})
+	}
+}
+
+// TestRolloutPowerCutAfterPass checks that a host that has passed a change and then disappears blocks
+// neither that change nor the next.
+func TestRolloutPowerCutAfterPass(t *testing.T) {
+	g := startAppGroup(t, 1, "restart")
+	release := g.linger(g.instances...)
+	g.set("2")
+	g.powerOff(g.passOne())
+	// Keep the rollout open until the leader has given up on the host.
+	g.waitFor(rolloutInProgress)
+	release()
+	g.wantSettled("2")
+	g.set("3")
+	g.wantSettled("3")
+}
+
+// TestRolloutWorkersExit checks that workers which pass a change and later exit with 0 are no losses.
+// Two losses would be a rejection.
+func TestRolloutWorkersExit(t *testing.T) {
+	g := startAppGroup(t, 1, "restart")
+	release := g.linger(g.instances...)
+	g.set("2")
+	for range 2 {
+		svc := g.passOne()
+		svc.cmd.Process.Signal(syscall.SIGUSR2)
+		svc.waitForExit(0)
+		g.restart(svc).waitForNote("1")
+	}
+	release()
+	g.wantGood("2", func() {})
+	g.wantSettled("2")
+	if failure := g.waitFor(rolloutComplete).LastFailure; failure != "" {
+		t.Errorf("got the failure %q, want none", failure)
+	}
+}
+
+// TestRolloutRebootOfEverything checks that the store alone remembers a rejection. The API key is a
+// reader's, so the rejected value stays stored.
+func TestRolloutRebootOfEverything(t *testing.T) {
+	t.Parallel()
+	g := (&appGroup{t: t, c: startCluster(t, 1), mode: "restart"}).start("reader")
+	n := g.c.nodes[0]
+	g.set("sick")
+	before := g.waitFor(rolloutFailed)
+	g.wantExposed("sick", 1)
+	eventually(t, waitTimeout, func() error { // the verdict does not wait for the write
+		if !strings.Contains(text(t, filepath.Join(n.data, "state.db")), `"phase":"rejected"`) {
+			return errors.New("the store lacks the rejection")
+		}
+		return nil
+	})
+
+	n.kill()
+	for len(g.instances) > 0 {
+		g.powerOff(g.instances[0])
+	}
+	g.c.start()
+	for range 4 {
+		g.addHost()
+	}
+	g.waitForProbes()
+	after := g.waitFor(rolloutFailed)
+	if after.Reason != before.Reason || after.layer("shop").Good != before.layer("shop").Good {
+		t.Errorf("got %+v, want %+v", after, before)
+	}
+	g.wantExposed("1", 4)
+	g.wantExposed("sick", 0)
+	if got := n.get(t, "shop", "LEVEL").Value; got != "sick" {
+		t.Errorf("LEVEL=%s is stored, want sick", got)
+	}
 }
