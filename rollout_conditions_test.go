@@ -77,7 +77,6 @@ func markConditions(file *ast.File) map[ast.Expr]string {
 // checks that TestRolloutDecisions or TestRolloutSimulation fails. A condition that survives needs a
 // scenario, or must go.
 func TestRolloutConditions(t *testing.T) {
-	optIn(t, "CONFMAN_LONG")
 	source, fset := text(t, "rollout.go"), token.NewFileSet()
 	file, err := parser.ParseFile(fset, "rollout.go", source, parser.SkipObjectResolution)
 	if err != nil {

@@ -3,8 +3,10 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -92,6 +94,34 @@ func TestRolloutLockOut(t *testing.T) {
 	}
 }
 
+// TestLockOutFollowsLastKey checks that a new leader judges a silent group by the API key that it
+// used last, although no transition came after the change of key.
+func TestLockOutFollowsLastKey(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "web", "A", "good")
+	p := playInstance(t, n, n.addKey(t, "web", "reader", "web"), "web")
+	p.key = c.putAPIKey("next", `{"role":"reader","principal":"web"}`)
+	p.until(func(groupView) bool { return true })
+	eventually(t, waitTimeout, func() error {
+		id := newKeyRing([]apiKey{{Digest: hashKey(p.key)}}, nil).keys[0].id
+		if !strings.Contains(text(t, filepath.Join(n.data, "state.db")), id) {
+			return errors.New("the store lacks the last API key")
+		}
+		return nil
+	})
+	n.request(t, "DELETE", "/api/v1/keys/next", "")
+	n.stop()
+	c.start()
+	eventually(t, waitTimeout, func() error {
+		if list := n.rollouts(t, adminKey, ""); len(list.LockedOut) != 1 {
+			return fmt.Errorf("got %+v, want a group that is locked out", list)
+		}
+		return nil
+	})
+}
+
 // TestCheckInCannotForgeRecord checks that the record in a check-in has no effect, and that one
 // principal's groups take only its own share of the leader's memory.
 func TestCheckInCannotForgeRecord(t *testing.T) {
@@ -173,6 +203,15 @@ func TestRolloutNeedsEveryNode(t *testing.T) {
 	waitFor(func(r checkInResponse) bool { return r.Turn })
 
 	leader.kill()
+	eventually(t, waitTimeout, func() error {
+		list := c.leader().rollouts(t, adminKey, fmt.Sprint("namespace=web&revision=", target[0]))
+		if !list.Known {
+			return fmt.Errorf("got %+v", list)
+		} else if len(list.Items) != 1 {
+			t.Fatalf("got %+v, want the group listed while the leader waits for its members", list)
+		}
+		return nil
+	})
 	v := c.leader().waitForRollout(t, "web", rolloutFailed, 0)
 	if !strings.Contains(v.Reason, "node@web1 disappeared") || v.layer("web").Good != good[0] {
 		t.Errorf("got %+v, want the first turn remembered", v)
