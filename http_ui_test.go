@@ -667,7 +667,8 @@ func TestConsoleRollingGroups(t *testing.T) {
 	limited.waitFor(`!$('failures')`)
 }
 
-// TestConsoleLockedOut checks that the last reports of a group, which outlive its API key, count nowhere.
+// TestConsoleLockedOut checks that the last reports of a group, which outlive its API key, count
+// nowhere.
 func TestConsoleLockedOut(t *testing.T) {
 	t.Parallel()
 	b, c, ns := openBrowser(t), startCluster(t, 1), "shop" // isolated, because every page shows a failure

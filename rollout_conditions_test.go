@@ -34,8 +34,8 @@ func mutateStates(id int, states memberState) memberState {
 }
 `
 
-// markConditions returns the innermost boolean expressions of a file's functions, and the members of
-// its sets of states, each with the hook that mutates it.
+// markConditions returns the innermost boolean expressions of a file's functions, and the members
+// of its sets of states, each with the hook that mutates it.
 func markConditions(file *ast.File) map[ast.Expr]string {
 	hooks := map[ast.Expr]string{}
 	mark := func(hook string, exprs ...ast.Expr) {
@@ -74,8 +74,8 @@ func markConditions(file *ast.File) map[ast.Expr]string {
 }
 
 // TestRolloutConditions makes each condition of rollout.go always true, and then always false, and
-// checks that TestRolloutDecisions or TestRolloutSimulation fails. A condition that survives needs a
-// scenario, or must go.
+// checks that TestRolloutDecisions or TestRolloutSimulation fails. A condition that survives needs
+// a scenario, or must go.
 func TestRolloutConditions(t *testing.T) {
 	source, fset := text(t, "rollout.go"), token.NewFileSet()
 	file, err := parser.ParseFile(fset, "rollout.go", source, parser.SkipObjectResolution)

@@ -331,8 +331,8 @@ func TestRolloutReturn(t *testing.T) {
 	g.wantSettled("2")
 }
 
-// TestRolloutDespiteChurn checks that a good change reaches the long-lived instances and becomes the
-// group's last good settings, whatever happens to another instance.
+// TestRolloutDespiteChurn checks that a good change reaches the long-lived instances and becomes
+// the group's last good settings, whatever happens to another instance.
 func TestRolloutDespiteChurn(t *testing.T) {
 	t.Parallel()
 	// Each case starts to disturb an instance, and returns a function that keeps doing so.
@@ -383,8 +383,8 @@ func TestRolloutDespiteChurn(t *testing.T) {
 	}
 }
 
-// TestRolloutPowerCutAfterPass checks that a host that has passed a change and then disappears blocks
-// neither that change nor the next.
+// TestRolloutPowerCutAfterPass checks that a host that has passed a change and then disappears
+// blocks neither that change nor the next.
 func TestRolloutPowerCutAfterPass(t *testing.T) {
 	g := startAppGroup(t, 1, "restart")
 	release := g.linger(g.instances...)
@@ -398,8 +398,8 @@ func TestRolloutPowerCutAfterPass(t *testing.T) {
 	g.wantSettled("3")
 }
 
-// TestRolloutWorkersExit checks that workers which pass a change and later exit with 0 are no losses.
-// Two losses would be a rejection.
+// TestRolloutWorkersExit checks that workers which pass a change and later exit with 0 are no
+// losses. Two losses would be a rejection.
 func TestRolloutWorkersExit(t *testing.T) {
 	g := startAppGroup(t, 1, "restart")
 	release := g.linger(g.instances...)

@@ -126,7 +126,7 @@ func TestLockOutFollowsLastKey(t *testing.T) {
 // principal's groups take only its own share of the leader's memory.
 func TestCheckInCannotForgeRecord(t *testing.T) {
 	t.Parallel()
-	n, ns := sharedNode(t), "forged-record"
+	n, ns := startCluster(t, 1).nodes[0], "web"
 	past := n.put(t, ns, "A", "past").Revision
 	latest := revisions{n.put(t, ns, "A", "latest").Revision}
 	p := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
@@ -171,8 +171,8 @@ func TestSaveAllowance(t *testing.T) {
 	}
 }
 
-// TestRolloutNeedsEveryNode checks that no turn is granted until every node has confirmed that it can
-// apply the first record, and that a new leader has that record before any instance checks in.
+// TestRolloutNeedsEveryNode checks that no turn is granted until every node has confirmed that it
+// can apply the first record, and that a new leader has that record before any instance checks in.
 func TestRolloutNeedsEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
@@ -218,7 +218,8 @@ func TestRolloutNeedsEveryNode(t *testing.T) {
 	}
 }
 
-// TestGroupWriteNeedsItsTerm checks that a record from an earlier term has no effect, not even on the format.
+// TestGroupWriteNeedsItsTerm checks that a record from an earlier term has no effect, not even on
+// the format.
 func TestGroupWriteNeedsItsTerm(t *testing.T) {
 	t.Parallel()
 	ts := newTestStore(t, t.TempDir())
