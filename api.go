@@ -433,10 +433,11 @@ const (
 
 // Codes of problems.
 const (
-	codeNoRecipients    stableCode = "no-recipients"    // there is nobody to encrypt to
-	codeWrongRecipients stableCode = "wrong-recipients" // a secret does not match the sharing rules
-	codeKeyChanged      stableCode = "key-changed"      // a batchChange's IfRevision does not match
-	codeAPIKeyChanged   stableCode = "api-key-changed"  // If-Match does not match an API key's ETag
+	codeNoRecipients     stableCode = "no-recipients"     // there is nobody to encrypt to
+	codeWrongRecipients  stableCode = "wrong-recipients"  // a secret does not match the sharing rules
+	codePlaintextRefused stableCode = "plaintext-refused" // KeepSecretsEncrypted protects a secret
+	codeKeyChanged       stableCode = "key-changed"       // a batchChange's IfRevision does not match
+	codeAPIKeyChanged    stableCode = "api-key-changed"   // If-Match does not match an API key's ETag
 )
 
 // A codedNote describes one of the notes in a response for programs.
@@ -653,8 +654,46 @@ type responseExtras struct {
 	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose part of the list is missing
 	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
 
+	Rolling   bool               `json:"rolling,omitzero"`   // -rolling instances will try the write
+	Rollouts  []rollbackForecast `json:"rollouts,omitzero"`  // in a dry run: the groups that would try the write
+	Plaintext []secretStatus     `json:"plaintext,omitzero"` // in a list of secrets: what takes the place of one
+
 	DroppedBefore string `json:"droppedBefore,omitzero"` // a list of readers may lack reads before this time
 	RecordedSince string `json:"recordedSince,omitzero"` // earlier reads and uses of API keys are unknown
+}
+
+// A rollbackForecast tells whether the leader would roll a write back if one group rejected it.
+type rollbackForecast struct {
+	Actor     string `json:"actor"`
+	Command   string `json:"command"`
+	IDPrefix  string `json:"idPrefix"`
+	RollsBack bool   `json:"rollsBack"`
+	Reason    string `json:"reason,omitzero"` // why not; it names no layer and no key
+}
+
+// A secretStatus is an item of GET /api/v1/secrets.
+type secretStatus struct {
+	Namespace string    `json:"namespace"`
+	Key       string    `json:"key"`
+	Revision  uint64    `json:"revision"`
+	SetAt     *string   `json:"setAt"` // when the value was set, according to its label; null if unknown
+	Findings  []finding `json:"findings"`
+	Access    []access  `json:"access,omitzero"` // empty without a label; nil from the previous release
+}
+
+// An access describes a public key that should be able to decrypt a secret, or can by its label.
+type access struct {
+	Fingerprint  string `json:"fingerprint"`  // in hex; empty for a recipient that the label omits
+	Abbreviation string `json:"abbreviation"` // empty if the public key is unknown to the caller
+	Name         string `json:"name"`         // its current name, or else its last one, if known
+	IsRecipient  bool   `json:"recipient"`
+	CanDecrypt   bool   `json:"canDecrypt"`
+}
+
+// A finding is something to know about a secret. All but codeUnchecked need attention.
+type finding struct {
+	Code stableCode `json:"code"`
+	Text string     `json:"text"`
 }
 
 // addNote adds a note that has a code, unless it concerns no keys.

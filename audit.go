@@ -516,7 +516,7 @@ func (s *server) listEvents(c *request) error {
 
 // exposeEvent returns an event as the response carries it, and marks its namespace as read. With
 // ?omit-values, it empties the values instead, so that a client can follow changes without becoming
-// a reader.
+// a reader. It also empties the hash, with which the client could test guesses at a value.
 func (c *request) exposeEvent(e *eventRecord) []byte {
 	if !c.query.Has("omit-values") {
 		c.markRead(e.field("namespace"))
@@ -528,7 +528,9 @@ func (c *request) exposeEvent(e *eventRecord) []byte {
 			*value = ""
 		}
 	}
-	return marshalInTx(ev)
+	ev.Hash = "" // which omits the field
+	data := marshalInTx(ev)
+	return slices.Concat(data[:len(data)-1], []byte(hashPrefix+hashSuffix))
 }
 
 // maxAuthorScanBytes limits how much one page with ?by or ?namespaces scans, so that a client does

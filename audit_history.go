@@ -584,26 +584,3 @@ func (v *view) skipRecipients(ns, source string, changes []change, advice string
 	}
 	return rest, notes
 }
-
-// skipDeclassified removes the changes that would replace a secret with a plaintext value, so that a
-// rollback to the state past never exposes a password again.
-func (v *view) skipDeclassified(past reference, changes []change, extras *responseExtras) (rest []change) {
-	var skipped []string
-	for _, ch := range changes {
-		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(past.ns, ch.Key)) {
-			skipped = append(skipped, ch.Key)
-			continue
-		}
-		rest = append(rest, ch)
-	}
-	if skipped != nil {
-		extras.addNote(codePlaintextSkipped, skipped, fmt.Sprintf(`%s: skipped, because a secret would revert to plaintext; %s`,
-			truncate(strings.Join(skipped, ", "), 500), restoreAsSecretAdvice(past, skipped[0])))
-	}
-	return rest
-}
-
-// restoreAsSecretAdvice explains how to give a secret the plaintext value that it had in the past.
-func restoreAsSecretAdvice(past reference, key string) string {
-	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %[2]s"`, past, shellArgs(key), past.ns)
-}

@@ -135,10 +135,10 @@ func (x revertIndex) remove(r *revert) {
 }
 
 // checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
-// plaintext. Clients would then store the key's next value unencrypted. A rollback is exempt: it
-// stores no new secret, and someone has already chosen to make the key plaintext.
+// plaintext. Clients would then store the key's next value unencrypted. Without KeepSecretsEncrypted,
+// a rollback is exempt: it stores no new secret, and someone has chosen to make the key plaintext.
 func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
-	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || c.isRollback() {
+	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || c.isRollback() && !s.cfg.KeepSecretsEncrypted {
 		return nil
 	}
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
@@ -149,15 +149,15 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 		if p.err != nil { // the command reports this error itself
 			return nil
 		}
+		var written, restored []change
 		cache := revertCache{}
 		for _, w := range p.writes {
-			if !w.isSecret() {
-				continue
-			}
-			if old := v.permanentValue(w.Key, v.priorValue(cmd.NS, w), cache).Value; old != nil && !isEncrypted(*old) {
-				return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
-					truncate(w.Key, 100))
-			}
+			old := v.permanentValue(w.Key, v.priorValue(cmd.NS, w), cache)
+			written, restored = append(written, w.change), append(restored, change{w.Key, old.Value, old.Type})
+		}
+		if found := v.plaintextForSecrets(cmd.NS, restored, written); len(found) > 0 {
+			return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
+				truncate(slices.Min(slices.Collect(maps.Values(found))), 100))
 		}
 		return nil
 	})

@@ -382,7 +382,7 @@ func TestAPIKeysInBackup(t *testing.T) {
 	old.nodes[0].put(t, "web", "k", "v")
 	key := strings.TrimSpace(s.mustRun("key", "add", "ci", "-role", "reader", "-namespaces", "web"))
 	s.mustFail(1, "ci already exists", "key", "add", "ci")
-	s.mustRun("key", "add", "gone", "-role", "admin")
+	s.mustRun("key", "add", "gone", "-role", "admin", "-namespaces", "web")
 	s.mustRun("key", "rm", "gone")
 	rows := strings.Split(s.mustRun("key"), "\n")
 	normalize := func(row string) string { return strings.Join(strings.Fields(row), " ") }

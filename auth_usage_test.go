@@ -448,8 +448,21 @@ func TestOmitValues(t *testing.T) {
 	n.put(t, name, "k", "canary-2")
 	for _, target := range []string{"/api/v1/audit?namespaces=" + name + "&", "/api/v1/audit/" + name + "?"} {
 		body := string(mustDo(t, "GET", n.url+target+"omit-values", key, "").body)
-		if strings.Contains(body, "canary") || !strings.Contains(body, `"oldValue":"","newValue":""`) {
-			t.Errorf("%s: got %s, want empty values", target, body)
+		if strings.Contains(body, "canary") || !strings.Contains(body, `"oldValue":"","newValue":""`) ||
+			strings.Count(body, `"hash":""`) != 2 {
+			t.Errorf("%s: got %s, want empty values and hashes", target, body)
+		}
+	}
+	for query, want := range map[string]int{"?omit-values": 0, "": 64} {
+		req, _ := http.NewRequestWithContext(t.Context(), "GET", n.url+"/api/v1/audit"+query, nil)
+		req.Header.Set("Accept", "text/event-stream")
+		req.Header.Set("Authorization", "Bearer "+adminKey)
+		resp, err := redirectingClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp.Body.Close(); resp.StatusCode != http.StatusOK || len(resp.Header.Get("Confman-Start-Hash")) != want {
+			t.Errorf("a stream with %q: got %s and %v, want a hash of %d digits", query, resp.Status, resp.Header, want)
 		}
 	}
 	if reads := n.readers(t, "apiKey="+name); len(reads) > 0 {

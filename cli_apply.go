@@ -212,6 +212,7 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 	ctx, stop := c.catchInterrupt(ctx)
 	defer stop()
 	var releases []release
+	var rolling []string
 	for i, p := range plans {
 		if ctx.Err() != nil {
 			return c.rollBack(ctx, releases, fmt.Errorf("%w; not applied: %s", errInterrupted, strings.Join(names[i:], ", ")))
@@ -233,8 +234,14 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 		if result.Changed > 0 {
 			releases = append(releases, release{p.ns, result.Revision, p.programs})
 		}
+		if result.Rolling {
+			rolling = append(rolling, p.ns)
+		}
 	}
 	if c.wait == 0 {
+		if rolling != nil {
+			c.suggestWait(rolling[0])
+		}
 		return nil
 	}
 	return c.followRollouts(ctx, releases)

@@ -248,7 +248,8 @@ func (c *initCmd) initialConfig() []byte {
     "Nodes": [
       %s
     ]
-  }
+  },
+  "KeepSecretsEncrypted": true
 }
 `, formatNodeConfig(cfg.self()))
 }

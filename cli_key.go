@@ -215,6 +215,8 @@ func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 		access := "read it"
 		if holder.can(admin, ns) {
 			access = "read and change it"
+		} else if holder.isApp(ns) {
+			access = "read it and roll it back"
 		}
 		holders = append(holders, k)
 		rows += fmt.Sprintf("%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants[i], formatKeyExpiry(k))
@@ -246,6 +248,9 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 		c.printTokenGrants(issued)
 	} else if err := c.printKey(ctx, name, issued, noGrace); err != nil {
 		return err
+	} else if !c.hasFlag("namespaces") {
+		warnf(`API key %s can %s, which includes downloading a backup; to limit it, run "confman key set %s -namespaces LIST"`,
+			name, describeGrants(issued), shellQuote(name))
 	}
 	printExpiry(issued)
 	return nil
@@ -269,16 +274,19 @@ func (c *keyCmd) printTokenGrants(issued issuedKey) {
 	if issued.Warning != "" {
 		warnf("%s", issued.Warning)
 	}
+	warnf("tokens from %s with %v can now %s%s; there is no secret to distribute",
+		c.issuer, c.claims, describeGrants(issued), c.serverSuffix())
+}
+
+var roleVerbs = map[string]string{"reader": "read", "app": "read and roll back", "admin": "read and change"}
+
+// describeGrants returns what an API key can do, as in "read and change web, and read common".
+func describeGrants(issued issuedKey) string {
 	var access []string
 	for _, g := range issued.grants() {
-		verb := "read "
-		if g.Role == "admin" {
-			verb = "read and change "
-		}
-		access = append(access, verb+cmp.Or(strings.Join(g.Namespaces, ", "), "everything"))
+		access = append(access, roleVerbs[g.Role]+" "+cmp.Or(strings.Join(g.Namespaces, ", "), "everything"))
 	}
-	warnf("tokens from %s with %v can now %s%s; there is no secret to distribute",
-		c.issuer, c.claims, strings.Join(access, ", and "), c.serverSuffix())
+	return strings.Join(access, ", and ")
 }
 
 // applyFlags sets the JSON fields of an API key from the flags on the command line.
@@ -405,7 +413,8 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, gr
 
 // removeKey revokes an API key. For an SSO session, it warns that the user can sign in again.
 func (c *keyCmd) removeKey(ctx context.Context, name string) error {
-	keys, _ := c.listAPIKeys(ctx) // if this fails, the next request reports why
+	keys, _ := c.listAPIKeys(ctx)                           // if this fails, the next request reports why
+	programs, unread, programsErr := c.listAllPrograms(ctx) // the revocation ends their reports
 	if err := c.deleteAPIKey(ctx, name); err != nil {
 		return err
 	}
@@ -423,6 +432,15 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	}
 	if i := max(session, slices.IndexFunc(keys, func(k keyInfo) bool { return k.Name == name })); i >= 0 {
 		principal := keys[i].Principal
+		if programs = slices.DeleteFunc(programs, func(p runningProgram) bool { return p.Actor != principal }); len(programs) > 0 {
+			warnf("these instances run as %s: %s; any that used this API key keeps its old settings until you restart it with a valid one",
+				principal, sanitize(formatProgramNames(distinctInstances(programs))))
+		}
+		if programsErr != nil && !isNotFound(programsErr) {
+			warnf("cannot list the instances of %s: %v", principal, programsErr)
+		} else if len(unread) > 0 {
+			warnf("%s", sanitize(unreadNodesMessage(unread)))
+		}
 		c.warnIssuedKeys(ctx, principal, slices.Delete(keys, i, i+1))
 	}
 	return nil

@@ -118,7 +118,7 @@ func TestLoginLink(t *testing.T) {
 		t.Fatalf("got link %q, want %v", link, want)
 	}
 	_, out, stderr := operator.run("", "key", "add", "script")
-	if !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || stderr != "" {
+	if !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || strings.Contains(stderr, "cm_") {
 		t.Errorf("key add in a script: got %q, %q; want only the API key", out, stderr)
 	}
 

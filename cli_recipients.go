@@ -106,6 +106,21 @@ func (h listHistory) additions() map[string]*event {
 // addition returns the change that last added a public key, or a zero event.
 func (h listHistory) addition(key string) event { return *cmp.Or(h.additions()[key], &event{}) }
 
+// removal returns the last change that removed a public key from a list which still lacks it, or a
+// zero event.
+func (h listHistory) removal(key string) event {
+	isListed := map[string]bool{} // by list, after the event
+	for _, e := range h {
+		if slices.Contains(publicKeysIn(e.NewValue), key) {
+			isListed[e.Key] = true
+		}
+		if !isListed[e.Key] && slices.Contains(publicKeysIn(e.OldValue), key) {
+			return e
+		}
+	}
+	return event{}
+}
+
 // A roster identifies the user and the owners of public keys, including those who were removed.
 type roster struct {
 	user  identity

@@ -44,18 +44,29 @@ func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.Canc
 	return ctx, func() { stopWaiting(); stopCatching(); signal.Stop(discarded); cancel() }
 }
 
-// checkReversible refuses, with -rollback, a change that encrypts a key which holds plaintext. An
-// undo would skip that key, and so restore only part of the change.
+// checkReversible refuses, with -rollback, a change that encrypts a variable which holds plaintext.
+// An undo would skip that variable, and so restore only part of the change.
 func (c *cli) checkReversible(differences []difference) error {
-	if i := slices.IndexFunc(differences, encryptsPlaintext); c.rollback && i >= 0 {
-		return fmt.Errorf("-rollback would revert the secret %s to plaintext; encrypt it first, without -rollback",
-			sanitize(differences[i].Key))
+	if key := encryptedPlaintext(differences); c.rollback && key != "" {
+		return fmt.Errorf("-rollback would revert the secret %s to plaintext; encrypt it first, without -rollback", sanitize(key))
 	}
 	return nil
 }
 
-func encryptsPlaintext(d difference) bool {
-	return d.From != nil && d.To != nil && !isEncrypted(d.From.Value) && isEncrypted(d.To.Value)
+// encryptedPlaintext returns the key of a secret that differences put in the place of plaintext, or "".
+func encryptedPlaintext(differences []difference) string {
+	plaintext := variableIndex{}
+	for _, d := range differences {
+		if d.From != nil && !isEncrypted(d.From.Value) {
+			plaintext.add(d.Key)
+		}
+	}
+	for _, d := range differences {
+		if d.change().isSecret() && plaintext.find(d.Key) != nil {
+			return d.Key
+		}
+	}
+	return ""
 }
 
 // rollBack undoes releases whose rollouts have not been followed to their end.
@@ -126,8 +137,8 @@ func (c *cli) undoRelease(ctx context.Context, r release, good uint64) (result w
 			restore.keys = append(restore.keys, d.Key)
 		}
 		overwritten := slices.DeleteFunc(slices.Clone(unpassed), func(d difference) bool { return !slices.Contains(restore.keys, d.Key) })
-		if i := slices.IndexFunc(overwritten, encryptsPlaintext); i >= 0 {
-			return fmt.Errorf("the last good value of the secret %s is plaintext", overwritten[i].Key)
+		if key := encryptedPlaintext(overwritten); key != "" {
+			return fmt.Errorf("the last good value of the secret %s is plaintext", key)
 		}
 		if len(overwritten) == 0 {
 			restore = undo

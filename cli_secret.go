@@ -50,6 +50,7 @@ type encryptedFile struct {
 
 	types          map[string]string     // of the values that have one; the others inherit theirs
 	stored         map[string]entry      // the entries that hold the existing values
+	exposed        exposedValues         // the namespace's plaintext
 	asWritten      map[string]typedValue // what to encrypt instead of some values
 	retypesSecrets bool                  // a secret counts as changed if only its type differs
 
@@ -64,7 +65,10 @@ type encryptedFile struct {
 func newEncryptedFile(current namespaceData, values, types, keys map[string]string) encryptedFile {
 	file := encryptedFile{
 		values: values, types: types, isNew: current.entries == nil,
-		existing: map[string]string{}, stored: map[string]entry{}, newKeys: map[string]string{},
+		existing: map[string]string{}, stored: map[string]entry{}, newKeys: map[string]string{}, exposed: exposedValues{},
+	}
+	for key, e := range current.entries {
+		file.exposed.add(key, e.Value)
 	}
 	predecessor := predecessors(current)
 	for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -179,6 +183,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
+	asParsed := maps.Clone(file.values)
 	for name, v := range file.asWritten {
 		if old, ok := file.values[name]; ok && old != redactedValue && (selected.has(name) || isEncrypted(file.existing[name])) {
 			file.values[name], file.types[name] = v.Value, v.Type
@@ -222,6 +227,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 			l = readLabel(file.existing[name]).reencrypted(ns, recipients.publicKeys()) // only its type or namespace changes
 		}
 		l.typ = typ
+		l.mustRotate = l.mustRotate || file.exposed.has(name, plaintexts[name]) || file.exposed.has(name, asParsed[name])
 		labels[name] = l
 	}
 	encrypted, err := recipients.encryptAll(plaintexts, labels)

@@ -414,8 +414,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	}
 	printNotes(file.notes)
 	printRestarts(programs)
-	c.printResult(result)
-	return removeDraft(draft)
+	return errors.Join(c.finishChange(ctx, ns, result, programs), removeDraft(draft))
 }
 
 // draftsDir returns the directory for files that are being edited. Each draft has a private
@@ -582,6 +581,7 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 
 // removeNamespace deletes all keys of a namespace, and then the namespace itself.
 func (c *rmCmd) removeNamespace(ctx context.Context, ns string, current namespaceData) error {
+	c.warnAboutDependents(ctx, ns)
 	keys := slices.Sorted(maps.Keys(current.entries))
 	if len(keys) == 0 {
 		if err := c.confirm(fmt.Sprintf("Delete the empty namespace %s?", ns)); err != nil {
@@ -600,6 +600,33 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string, current namespac
 	}
 	fmt.Printf("%s is deleted, revision %s%s\n", ns, revision, c.serverSuffix())
 	return nil
+}
+
+// warnAboutDependents names the instances and the other recent readers of a namespace. Deleting it
+// does not stop them: they continue with their other layers.
+func (c *rmCmd) warnAboutDependents(ctx context.Context, ns string) {
+	const recentDays = 30
+	programs, unread, programsErr := c.listPrograms(ctx, ns, 0)
+	reads, gaps, readsErr := c.listReaders(ctx, ns, "")
+	user, _ := c.whoami(ctx) // who has just read it
+	var readers []string
+	for _, r := range reads {
+		if r.Principal != user.Actor && time.Since(r.LastRead) < recentDays*24*time.Hour {
+			readers = append(readers, fmt.Sprintf("%s (%s)", r.Principal, formatAge(time.Since(r.LastRead))))
+		}
+	}
+	if len(programs) > 0 {
+		warnf("these instances run with %s: %s", ns, sanitize(formatProgramNames(withPIDs(programs))))
+	}
+	if readers != nil {
+		warnf("these principals have read %s in the last %d days: %s", ns, recentDays, sanitize(joinFirst(readers, 10)))
+	}
+	if len(programs)+len(readers) > 0 {
+		warnf("an application that has other layers will run with their values alone")
+	}
+	if programsErr != nil || readsErr != nil || len(unread)+len(gaps.UnreadNodes) > 0 {
+		warnf(`could not list all instances and readers of %[1]s; see "confman programs %[1]s" and "confman readers %[1]s"`, ns)
+	}
 }
 
 // removeBatch deletes keys in one write, or halves the batch until the server accepts its size.

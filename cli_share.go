@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 // shareCmd is "confman share".
@@ -141,6 +142,23 @@ func (r roster) warnOtherKeys(name string, keys []string) {
 	}
 }
 
+// warnRemovedBefore mentions each of the public keys that was removed from a name, a sharing rule or
+// the list of one of the namespaces, and has not returned there. It may be lost or compromised.
+func (r roster) warnRemovedBefore(keys []string, namespaces []secretNamespace) {
+	for _, key := range keys {
+		last := r.names.removal(key)
+		for _, n := range namespaces {
+			if e := n.history.removal(key); e.Revision > last.Revision && !n.sharing.Managed {
+				last = e
+			}
+		}
+		if at, err := time.Parse(time.RFC3339, last.Timestamp); err == nil {
+			warnf("public key %s was removed before, by %s %s (%s@%d); do not share with it if it was lost or compromised",
+				abbreviateKey(key), last.Actor, formatAge(time.Since(at)), last.Namespace, last.Revision)
+		}
+	}
+}
+
 // vetStoredKeys describes the public keys that confman.names lists for a name, for the prompt. With
 // -y nobody reads that, so it accepts only keys that the user or an unrestricted admin stored.
 func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name string) (details string, err error) {
@@ -210,6 +228,7 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 		namespaces = append(namespaces, n)
 	}
 
+	r.warnRemovedBefore(keys, namespaces)
 	var errs []error
 	for _, n := range namespaces {
 		isNamed := slices.Contains(splitPatterns(pattern), n.name)
@@ -410,24 +429,13 @@ func (c *cli) checkNamespaceExists(ctx context.Context, pattern string) error {
 	return nil
 }
 
-// withShareHint adds to a decryption error the command with which a recipient can grant access. In
-// an interactive session it first generates a private key if the user has none.
+// withShareHint adds the next step to a decryption error. It suggests no command that grants access,
+// because the user's public key may have been removed on purpose.
 func withShareHint(ns string, err error) error {
-	own, keyErr := ownPublicKeys()
-	if keyErr == nil && err != errNotRecipient { // sharing would not help
+	if err != errNotRecipient {
 		return err
 	}
-	if keyErr != nil && isInteractive() && !inContainer() {
-		if _, err := ensureIdentity(); err != nil {
-			return err
-		}
-		own, keyErr = ownPublicKeys()
-	}
-	if keyErr != nil {
-		return err
-	}
-	return fmt.Errorf("%w; ask a recipient (under sharing rules, an unrestricted admin, with -always) to run: "+
-		"confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
+	return fmt.Errorf(`%w; load another private key, or ask an admin for access to %s`, err, ns)
 }
 
 // "confman unshare" removes a recipient. It exits with 0 only if no current secret is encrypted to

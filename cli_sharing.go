@@ -148,6 +148,7 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 		return err
 	}
 	rc.isWrong = canDecryptGoal(keys)
+	r.warnRemovedBefore(keys, namespaces)
 	for _, key := range withoutStrings(keys, r.book.publicKeys(name)) {
 		if owner := r.owners[key]; owner != "" && owner != name {
 			warnf("public key %s is already listed as %s", abbreviateKey(key), owner)
@@ -481,10 +482,14 @@ func (c *secretsCmd) check(args []string) error { return checkPatterns(append(ar
 
 func (c *secretsCmd) run(ctx context.Context, args []string) error {
 	pattern := append(args, "*")[0]
-	secrets, notes, err := c.listSecrets(ctx, pattern)
+	secrets, extras, err := c.listSecrets(ctx, pattern)
 	if err != nil {
 		return err
 	}
+	secrets = append(secrets, extras.Plaintext...)
+	slices.SortStableFunc(secrets, func(a, b secretStatus) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Key, b.Key))
+	})
 	if err := c.checkNamespaceExists(ctx, pattern); err != nil { // a typo must not pass the check
 		return err
 	}
@@ -517,7 +522,7 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 		err = w.Flush()
 	}
 
-	printNotes(notes)
+	printNotes(extras.Notes)
 	if strings.Contains(pattern, "*") && !user.caller().canEverywhere(reader) {
 		warnf(uncheckedNamespacesNote)
 	}
@@ -535,6 +540,7 @@ const uncheckedNamespacesNote = "could not check the namespaces that your API ke
 var findingAdvice = map[stableCode]string{
 	codeCannotDecrypt:    `lack a recipient; have one who can decrypt them run "confman reseal", or "confman share" for a key of "always"`,
 	codeRotate:           `must be rotated; change each at its source, then run "confman set NS -secret KEY"`,
+	codePlaintext:        `are plaintext; change each at its source and run "confman set NS -secret KEY", or delete it`,
 	codeUnnamedRecipient: `have a recipient without a name; unshare it, or run "confman set confman.names NAME=age1..."`,
 	codeForeign:          "belong to another namespace; copy them from there, set them again or delete them",
 	codeUnchecked:        `could not be checked, because they have no label; "confman reseal" adds one`,

@@ -256,15 +256,16 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 }
 
 // TestAccessModel checks what share, secrets and unshare report against what the private keys can
-// really decrypt. Each round performs every operation, in random order and with random arguments.
+// really decrypt, and what the audit log has exposed. Each round performs every operation, in random
+// order and with random arguments. Every other round has KeepSecretsEncrypted.
 func TestAccessModel(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
-	for range rounds(2, 40) {
+	for round := range rounds(2, 40) {
 		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
-			m := newAccessModel(t, rng)
+			m := newAccessModel(t, rng, round%2 == 1)
 			for _, op := range rng.Perm(accessOps) {
 				m.step(op)
 			}
@@ -291,6 +292,8 @@ type accessModel struct {
 	shells map[string]*shell // by principal
 	keys   []personalKey     // the first is the spare key, and the second Carl's own
 
+	keepsEncrypted bool
+
 	gone      map[string]bool // unshare '*' has succeeded, and nobody has granted access since
 	state     storeContents
 	checked   storeContents
@@ -311,11 +314,12 @@ var accessAPIKeys = map[string]string{
 	"owner": adminKey, "admin": adminKey, "carl": "model-carl-0123456789abcdef", "namer": "model-namer-0123456789abcdef",
 }
 
-func newAccessModel(t *testing.T, r *rand.Rand) *accessModel {
-	n := startCluster(t, 1,
+func newAccessModel(t *testing.T, r *rand.Rand, keepsEncrypted bool) *accessModel {
+	n := startCluster(t, 1, func(doc map[string]any) { doc["KeepSecretsEncrypted"] = keepsEncrypted },
 		withAPIKey(accessAPIKeys["carl"], "carl", "admin", "Namespaces", accessNamespaces[:2]),
 		withAPIKey(accessAPIKeys["namer"], "namer", "admin", "Namespaces", []string{namesNamespace})).leader()
 	m := &accessModel{T: t, r: r, n: n, shells: map[string]*shell{}, gone: map[string]bool{}, revisions: map[string][]string{}}
+	m.keepsEncrypted = keepsEncrypted
 	spare, carl, ana, bo := m.newKey("spare"), m.newKey("carl"), m.newKey("ana"), m.newKey("bo")
 	n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"spare":%[1]q,"carl":%q,"ana":%q,"bo":%q}`, spare, carl, ana, bo))
 	for name, apiKey := range accessAPIKeys {
@@ -362,7 +366,10 @@ func (m *accessModel) cli(principal string, args ...string) (code int, stdout, s
 }
 
 func (m *accessModel) api(principal, method, path, body string) {
-	resp := mustDo(m, method, m.n.url+"/api/v1/config/"+path, accessAPIKeys[principal], body)
+	if path[0] != '/' {
+		path = "/api/v1/config/" + path
+	}
+	resp := mustDo(m, method, m.n.url+path, accessAPIKeys[principal], body)
 	m.log = append(m.log, fmt.Sprintf("%s: %s %s %s: %d\n", principal, method, path, body, resp.status))
 	if resp.status >= 500 {
 		m.fail("got %v", resp)
@@ -379,7 +386,7 @@ func (m *accessModel) fail(format string, args ...any) {
 }
 
 // accessOps is the number of operations that step knows.
-const accessOps = 22
+const accessOps = 28
 
 // step performs an operation with random arguments, and checks the result.
 func (m *accessModel) step(op int) {
@@ -400,6 +407,7 @@ func (m *accessModel) step(op int) {
 		delete(m.gone, "carl")
 	}
 
+	plain := fmt.Sprint("value-", len(m.log)+1) // also the input of a command that follows one request
 	isGrant, isRestore := false, false
 	switch op {
 	case 0:
@@ -477,6 +485,29 @@ func (m *accessModel) step(op int) {
 		m.cli("owner", "share", "-always", "-y", ns, person, key)
 		delete(m.gone, person)
 		m.offboard("admin", person)
+	case 20:
+		m.api(who, "PUT", ns+"/"+secret+"?raw", plain)
+	case 21: // plaintext under another spelling, next to the secret or in its place
+		m.api(who, "PATCH", ns, fmt.Sprintf(`{%s%q:%q}`, m.pick("", `"`+secret+`":null,`), strings.ToLower(secret), plain))
+		m.check(ns)
+		m.api(who, "DELETE", ns+"/"+strings.ToLower(secret), "")
+	case 22:
+		m.api(who, "PUT", ns+"/LATE?raw", plain)
+		m.api(who, "PUT", ns+"/LATE?raw&seal", plain)
+	case 23:
+		m.api(who, "PUT", ns+"/LATER?raw", plain)
+		m.cli(who, "set", ns, "-secret", "LATER")
+	case 24: // a mistyped secret, perhaps just after someone has left
+		m.rollBack(ns, func() {
+			m.cli("owner", m.pick("unshare", "unshare", "share"), "-y", m.pick(ns, "*"), person)
+			m.cli("owner", "set", ns, "-secret", m.pick(secret, "NEW"))
+		})
+		isGrant, isRestore = true, true
+	case 25:
+		m.api("admin", "PUT", ns+"/db/password?raw", plain)
+		m.rollBack(ns, func() {
+			m.api("admin", "POST", "/api/v1/batch/"+ns, `{"changes":{"db/password":{"delete":true},"DB_PASSWORD":{"value":"new","seal":true}}}`)
+		})
 	default:
 		m.offboard(admin, person)
 	}
@@ -496,6 +527,21 @@ func (m *accessModel) offboard(admin, person string) {
 		return
 	}
 	m.gone[person] = true
+	m.waitForReverts()
+}
+
+// rollBack has the only instance of a new group reject what change does to a namespace.
+func (m *accessModel) rollBack(ns string, change func()) {
+	m.waitForReverts()
+	m.api("admin", "PUT", ns+"/STEP?raw", fmt.Sprint(len(m.log))) // so that the last event is a change
+	p := playInstance(m, m.n, m.n.addKey(m, fmt.Sprint("app", len(m.log)), "app", ns), ns)
+	change()
+	m.api("admin", "PUT", ns+"/STEP?raw", "bad")
+	failure := p.reject(p.latest())
+	m.log = append(m.log, fmt.Sprintf("rejected: %+v\n", failure))
+}
+
+func (m *accessModel) waitForReverts() {
 	eventually(m, waitTimeout, func() error {
 		if pending := m.n.listAll(m, "/api/v1/reverts", nil); len(pending) > 0 {
 			return fmt.Errorf("pending reverts: %s", pending)
@@ -563,6 +609,7 @@ func (m *accessModel) check(namespaces ...string) {
 	rows, warnings := map[string]string{}, map[string]string{}
 	var report string
 	var code int
+	var leaks map[[2]string]stableCode
 	for isStable := false; !isStable; isStable = maps.Equal(m.state, m.read()) { // a revert may fire meanwhile
 		m.state = m.read()
 		for person := range m.gone {
@@ -577,6 +624,7 @@ func (m *accessModel) check(namespaces ...string) {
 			_, rows[ns], warnings[ns] = m.shells["admin"].run("", "share", ns)
 		}
 		code, report, _ = m.shells["admin"].run("", "secrets", "-json")
+		leaks = m.leaks()
 	}
 	m.checked = m.state
 
@@ -596,7 +644,13 @@ func (m *accessModel) check(namespaces ...string) {
 		if actual := m.canDecrypt(m.state[at].Value); !slices.Equal(slices.Sorted(slices.Values(claimed)), actual) {
 			m.fail("secrets printed %s, but %s can decrypt it", line, actual)
 		}
+		if s.has(leaks[at]) {
+			delete(leaks, at)
+		}
 		findings[at], wantCode = len(s.Findings), max(wantCode, min(len(s.Findings), 1))
+	}
+	if len(leaks) > 0 {
+		m.fail("secrets omits %v from %s", leaks, report)
 	}
 	if code != wantCode {
 		m.fail("secrets exited with %d after printing %s", code, report)
@@ -622,6 +676,57 @@ func (m *accessModel) check(namespaces ...string) {
 			}
 		}
 	}
+}
+
+// leaks replays the audit log, and returns the finding that each key needs because readers can see its
+// value. It fails if plaintext has replaced a secret where that must not happen.
+func (m *accessModel) leaks() map[[2]string]stableCode {
+	variable := func(key string) string { return strings.ToUpper(strings.ReplaceAll(key, "/", "_")) }
+	leaks := map[[2]string]stableCode{}
+	for _, ns := range accessNamespaces {
+		values, wasPlaintext := map[string]string{}, map[string]bool{} // by key, and by ciphertext
+		var secrets map[string]bool                                    // by variable, before the revision
+		var revision uint64
+		for _, e := range m.n.auditLog(m, ns) {
+			if e.Revision != revision {
+				revision, secrets = e.Revision, map[string]bool{}
+				for key, value := range values {
+					secrets[variable(key)] = secrets[variable(key)] || isEncrypted(value)
+				}
+			}
+			at, old, value := [2]string{ns, e.Key}, values[e.Key], *cmp.Or(e.NewValue, new(""))
+			if e.Action != "config.set" && e.Action != "config.delete" {
+				continue
+			}
+			switch values[e.Key] = value; {
+			case e.NewValue == nil:
+				delete(leaks, at)
+			case isEncrypted(value):
+				if _, isRestored := wasPlaintext[value]; !isRestored {
+					wasPlaintext[value] = old != "" && m.decrypt(value) == m.decrypt(old) && (!isEncrypted(old) || wasPlaintext[old])
+				}
+				if delete(leaks, at); wasPlaintext[value] {
+					leaks[at] = codeRotate
+				}
+			case !secrets[variable(e.Key)]:
+			case m.keepsEncrypted || strings.HasPrefix(e.Comment, "Rolled back"):
+				m.fail("plaintext has replaced a secret in %s", e.raw)
+			default:
+				leaks[at] = codePlaintext
+			}
+		}
+	}
+	return leaks
+}
+
+// decrypt returns the plaintext of a value, which need not be encrypted.
+func (m *accessModel) decrypt(value string) string {
+	for _, k := range m.keys {
+		if plaintext, ok := openWith(k.private, value); ok {
+			return plaintext
+		}
+	}
+	return value
 }
 
 // isNamedIn reports whether the output of share has one of the current names of a public key.

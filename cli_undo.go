@@ -118,7 +118,7 @@ func (c *undoCmd) undoReencrypted(ctx context.Context, n secretNamespace, s stor
 	case err != nil:
 		return nil, err
 	case !isEncrypted(old.Value):
-		return nil, errors.New("its old value was plaintext; " + restoreAsSecretAdvice(reference{n.name, fmt.Sprint(undone.Revision - 1)}, s.Key))
+		return nil, errors.New("its old value was plaintext; " + restoreAsSecretAdvice(reference{n.name, fmt.Sprint(undone.Revision - 1)}, s.Key, s.Key))
 	case isSameSecret(old.Value, s.Value):
 		return nil, nil
 	}
@@ -513,7 +513,13 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 	if err != nil {
 		return nil, err
 	}
-	predecessor := predecessors(target)
+	predecessor, exposed := predecessors(target), exposedValues{}
+	for key, e := range target.entries {
+		exposed.add(key, e.Value)
+	}
+	for _, d := range changes { // the source's plaintext is no more secret than the target's
+		exposed.add(cmp.Or(spellings[d.Key], d.Key), d.To.Value)
+	}
 
 	patch, plaintexts, labels := map[string]*string{}, map[string]string{}, map[string]label{}
 	previous := map[string]entry{} // the secret whose recipients already have access
@@ -562,6 +568,7 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 		if l = l.reencrypted(w.ns, recipients.publicKeys()); !isEncrypted(d.To.Value) {
 			l.setAt = time.Now()
 		}
+		l.mustRotate = l.mustRotate || exposed.has(targetKey, value)
 		l.typ = cmp.Or(l.typ, d.To.Type)
 		plaintexts[d.Key], labels[d.Key], previous[d.Key] = value, l, source
 	}

@@ -530,17 +530,19 @@ func (c *apiClient) getRecipients(ctx context.Context, ns string) (recipientList
 }
 
 // listSecrets returns the readable secrets in the namespaces that match comma-separated patterns.
-func (c *apiClient) listSecrets(ctx context.Context, pattern string) (secrets []secretStatus, notes []string, _ error) {
+// extras has the notes, and the plaintext that takes the place of secrets.
+func (c *apiClient) listSecrets(ctx context.Context, pattern string) (secrets []secretStatus, extras responseExtras, _ error) {
 	for p, err := range listPages[secretStatus](ctx, c, newGetRequest("/api/v1/secrets", "namespaces", pattern), linearizable) {
 		if isNotFound(err) {
-			return nil, nil, errOldServer
+			return nil, extras, errOldServer
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, extras, err
 		}
-		secrets, notes = append(secrets, p.Items...), p.Notes
+		secrets = append(secrets, p.Items...)
+		extras.Notes, extras.Plaintext = p.Notes, append(extras.Plaintext, p.Plaintext...)
 	}
-	return secrets, notes, nil
+	return secrets, extras, nil
 }
 
 func (c *apiClient) listPendingReverts(ctx context.Context) ([]pendingRevert, error) {
@@ -565,6 +567,12 @@ func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uin
 	req := newGetRequest(namespacePath(ns)+"/programs", "limit", "10000")
 	req.header.Set("Confman-Min-Revision", strconv.FormatUint(minRevision, 10))
 	programs, gaps, err := listMerged[runningProgram](ctx, c, req, allowStale)
+	return programs, gaps.UnreadNodes, err
+}
+
+// listAllPrograms is listPrograms for every readable namespace. A program appears once for each layer.
+func (c *apiClient) listAllPrograms(ctx context.Context) ([]runningProgram, []string, error) {
+	programs, gaps, err := listMerged[runningProgram](ctx, c, newGetRequest("/api/v1/programs", "limit", "10000"), allowStale)
 	return programs, gaps.UnreadNodes, err
 }
 

@@ -98,6 +98,8 @@ type config struct {
 	} `json:"Limits"`
 	TrustedProxies []string `json:"TrustedProxies"` // addresses and networks allowed to set X-Forwarded-For
 
+	KeepSecretsEncrypted bool `json:"KeepSecretsEncrypted"` // see checkStaysEncrypted
+
 	flags             serverFlags
 	file              string         // path of the configuration file, or ""
 	join              bool           // -join or Cluster.Join

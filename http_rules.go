@@ -116,14 +116,22 @@ func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 // findViolations checks the values that cmd changes against the rules. With all, it also checks the
 // values that cmd leaves unchanged.
 func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (violations, notes []string, err error) {
-	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return !set.covers(cmd.NS) })
-	if len(sets) == 0 {
+	if sets = coveringRules(sets, cmd.NS); len(sets) == 0 {
 		return nil, nil, nil
 	}
 	values, err := s.newValues(cmd, all)
 	if err != nil {
 		return nil, nil, err
 	}
+	return s.checkValues(c, values, sets)
+}
+
+func coveringRules(sets []*ruleSet, ns string) []*ruleSet {
+	return slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return !set.covers(ns) })
+}
+
+// checkValues checks values, by key, against rule sets.
+func (s *server) checkValues(c *request, values map[string]string, sets []*ruleSet) (violations, notes []string, _ error) {
 	compile := s.rules.compileWhile(func() bool { return c.checkActive() == nil })
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {

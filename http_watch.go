@@ -212,7 +212,8 @@ func (s *server) streamEvents(c *request) error {
 	}
 
 	h := c.w.Header()
-	if startHash != "" { // lets a client tell this cluster from one that reuses its event IDs
+	// The hash lets a client tell this cluster from one that reuses its event IDs. See also exposeEvent.
+	if startHash != "" && !c.query.Has("omit-values") {
 		h["Confman-Start-Hash"] = []string{startHash}
 	}
 	h["Content-Type"] = []string{"text/event-stream"}

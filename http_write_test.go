@@ -335,6 +335,7 @@ func TestWorkEndsWithRequest(t *testing.T) {
 	ts.apply(setCommand("web", "a", "1"), setCommand("rules", "a", "1..5"), setCommand("rules", rulesKey, "web"))
 	s := newReadOnlyServer(ts)
 	s.cfg.Cluster.RequestTimeout = int(time.Hour.Milliseconds())
+	s.node.readIndex.freshAsOf.Store(new(time.Now().Add(time.Hour)))
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	for name, work := range map[string]func(*request) error{

@@ -61,9 +61,11 @@ func TestRolloutLockOut(t *testing.T) {
 					t.Fatal(resp)
 				}
 				waitForLockOut(t, test.ns)
-				code, _, stderr := newShell(t, adminKey, n).run("", "set", test.ns, "B=1", "-wait", "1m", "-rollback")
-				if code != 0 || !strings.Contains(stderr, "no longer has access") || strings.Contains(stderr, "failed") {
-					t.Errorf("-wait: got status %d and %q, want only a warning", code, stderr)
+				for _, args := range [][]string{{"set", test.ns, "B=1", "-wait", "1m", "-rollback"}, {"programs", test.ns}, {"status"}} {
+					code, _, stderr := newShell(t, adminKey, n).run("", args...)
+					if code != 0 || !strings.Contains(stderr, test.ns+" no longer has access") || strings.Contains(stderr, "failed at "+test.ns) {
+						t.Errorf("%s: got status %d and %q, want only a warning", args[0], code, stderr)
+					}
 				}
 			})
 		}

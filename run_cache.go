@@ -181,7 +181,16 @@ func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 		}
 	}
 	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, l.storedValues()))
+	if l.isDeleted() {
+		l.notes = append(l.notes, deletedLayerNote(ref.ns))
+	}
 	return l
+}
+
+func (l layer) isDeleted() bool { return l.ETag == "" && len(l.Entries)+len(l.Values) == 0 }
+
+func deletedLayerNote(ns string) string {
+	return fmt.Sprintf(`the layer %[1]s has been deleted, and supplies no settings; "confman log %[1]s" shows who deleted it`, ns)
 }
 
 // storedValues returns all values by key, or by variable name if they came from an older cache.

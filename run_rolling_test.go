@@ -104,6 +104,51 @@ func TestRunRollingApp(t *testing.T) {
 		t.Errorf("got %+v, want a rollback by the application", e)
 	}
 	waitForStarts(t, group, "1", "1 bad 1")
+
+	// The author of a plain write is told where to look, and finds the rollback there.
+	n.waitForRollout(t, ns, rolloutComplete, 2)
+	s.wantExit(0, "", "set "+ns+" LEVEL=bad", "-rolling instances will try this change", "-wait")
+	eventually(t, waitTimeout, func() error {
+		for _, args := range [][]string{{"programs", ns}, {"status"}} {
+			want := fmt.Sprintf("rolled back a change to %s in revision %d", ns, n.lastEvent(t, ns).Revision)
+			if code, _, stderr := s.run("", args...); code != 0 || !strings.Contains(stderr, want) {
+				return fmt.Errorf("%s: got status %d and %q, want %q", args[0], code, stderr, want)
+			}
+		}
+		return nil
+	})
+	if list := n.rollouts(t, n.addKey(t, ns+"-other", "reader", ns+"-other"), ""); list.Rollbacks != nil {
+		t.Errorf("a reader of another namespace sees %+v", list.Rollbacks)
+	}
+	s.wantExit(0, "", "key rm "+ns, "these instances run as "+ns, fmt.Sprint(group[0].cmd.Process.Pid), fmt.Sprint(group[1].cmd.Process.Pid))
+}
+
+// TestRunWithDeletedLayer checks that nothing loses a layer silently.
+func TestRunWithDeletedLayer(t *testing.T) {
+	t.Parallel()
+	n, base, ns := sharedNode(t), "deleted-base", "deleted-layer"
+	n.put(t, base, "LEVEL", "base")
+	n.put(t, ns, "LEVEL", "own")
+	s, layers := newShell(t, adminKey, n), base+","+ns
+	svc := startRolling(t, n.addKey(t, ns, "reader", base, ns), n, layers)
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	job := newShell(t, n.addKey(t, "deleted-job", "reader", base, ns), n)
+	job.mustRun("run", "-once", layers, "--", "true")
+	s.waitForPrograms(ns, "sh@")
+
+	s.wantExit(1, "", "rm "+ns, "these instances run with "+ns+": sh@", "deleted-job (")
+	s.wantExit(0, "", "rm -y "+ns)
+	const warning = "the layer deleted-layer has been deleted"
+	job.wantExit(0, "", "run -once "+layers+" -- printenv LEVEL", warning, "base")
+	svc.waitForNote("base")
+	svc.waitForStderr(warning)
+	n.waitForRollout(t, base, rolloutComplete, 1)
+	before := strings.Count(svc.errorOutput(), warning)
+	n.put(t, base, "LEVEL", "later")
+	svc.waitForNote("later")
+	if got := strings.Count(svc.errorOutput(), warning); got != before+1 {
+		t.Errorf("got %d warnings, want one more than the %d before the restart", got, before)
+	}
 }
 
 // TestRunRollingNeedsLeader checks that an instance takes no change without a turn, not even one that

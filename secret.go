@@ -129,6 +129,23 @@ func encryptWithLabel(recipients []age.Recipient, l label, value string) (string
 	return ciphertext.String(), nil
 }
 
+// exposedValues holds plaintext that is stored, so that every reader knows it. Encrypting such a value
+// does not make it secret, so its label must mark it for rotation.
+type exposedValues map[[2]string]bool
+
+func exposedValue(key, value string) [2]string {
+	return [2]string{envName(nestedKey(key)), strings.TrimSpace(value)}
+}
+
+func (x exposedValues) add(key, value string) {
+	if strings.TrimSpace(value) != "" && !isEncrypted(value) {
+		x[exposedValue(key, value)] = true
+	}
+}
+
+// has reports whether the variable of a key has this value, under any spelling.
+func (x exposedValues) has(key, value string) bool { return len(x) > 0 && x[exposedValue(key, value)] }
+
 // errNotRecipient means that none of the user's private keys can decrypt a secret.
 var errNotRecipient = errors.New("it is encrypted for other recipients")
 
@@ -399,8 +416,8 @@ func createIdentityFile(name string) error {
 //
 // TYPE is the type of the plaintext, such as string or number. A fingerprint is the first 16 bytes
 // of the SHA-256 of a recipient's public key (age1...). TIME is when the value was set, in RFC 3339
-// with nanoseconds, and "rotate" marks a value that has lost a recipient since. Re-encryption keeps
-// both. Readers ignore other arguments.
+// with nanoseconds, and "rotate" marks a value that was stored as plaintext, or has lost a
+// recipient since. Re-encryption keeps both. Readers ignore other arguments.
 //
 // The header's MAC covers the label, so it is authentic once the secret has been decrypted. Even
 // then it describes only that plaintext: anyone can encrypt a value of their own with any label.
@@ -450,10 +467,10 @@ func (l label) claimsSameValue(other label) bool {
 	return l.ns == other.ns && !l.setAt.IsZero() && l.setAt.Equal(other.setAt)
 }
 
-// hasSameRecipients reports whether two secrets have the same recipients, as far as their labels tell.
-func (l label) hasSameRecipients(other label) bool {
-	isShared := func(k keyFingerprint) bool { return slices.Contains(other.recipients, k) }
-	return l.stanzas == other.stanzas && len(slices.DeleteFunc(slices.Clone(l.recipients), isShared)) == 0
+// excludesAny reports whether one of the public keys is not a recipient. Without a label, only their
+// number can show that.
+func (l label) excludesAny(publicKeys []string) bool {
+	return l.stanzas < len(publicKeys) || l.exists() && len(l.missing(publicKeys)) > 0
 }
 
 func (l label) exists() bool { return l.ns != "" }

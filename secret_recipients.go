@@ -238,27 +238,8 @@ func (l recipientList) publicKeys() (keys []string) {
 	return keys
 }
 
-// A secretStatus is an item of GET /api/v1/secrets.
-type secretStatus struct {
-	Namespace string    `json:"namespace"`
-	Key       string    `json:"key"`
-	Revision  uint64    `json:"revision"`
-	SetAt     *string   `json:"setAt"` // when the value was set, according to its label; null if unknown
-	Findings  []finding `json:"findings"`
-	Access    []access  `json:"access,omitzero"` // empty without a label; nil from the previous release
-}
-
 func (s secretStatus) has(code stableCode) bool {
 	return slices.ContainsFunc(s.Findings, func(f finding) bool { return f.Code == code })
-}
-
-// An access describes a public key that should be able to decrypt a secret, or can by its label.
-type access struct {
-	Fingerprint  string `json:"fingerprint"`  // in hex; empty for a recipient that the label omits
-	Abbreviation string `json:"abbreviation"` // empty if the public key is unknown to the caller
-	Name         string `json:"name"`         // its current name, or else its last one, if known
-	IsRecipient  bool   `json:"recipient"`
-	CanDecrypt   bool   `json:"canDecrypt"`
 }
 
 func (a access) isFormer() bool  { return a.CanDecrypt && !a.IsRecipient }
@@ -277,12 +258,6 @@ func (a access) String() string {
 	return a.Abbreviation
 }
 
-// A finding is something to know about a secret. All but codeUnchecked need attention.
-type finding struct {
-	Code stableCode `json:"code"`
-	Text string     `json:"text"`
-}
-
 // Codes of findings.
 const (
 	codeCannotDecrypt    stableCode = "cannot-decrypt"
@@ -290,6 +265,7 @@ const (
 	codeUnnamedRecipient stableCode = "unnamed-recipient"
 	codeForeign          stableCode = "foreign"
 	codeUnchecked        stableCode = "unchecked"
+	codePlaintext        stableCode = "plaintext"
 
 	codeInvalidRecipients stableCode = "invalid-recipients"
 )
@@ -382,7 +358,7 @@ func (a audience) check(secret label) (all []access, found []finding) {
 	case hidden > 0:
 		add(codeRotate, "rotate: an unknown public key can decrypt it")
 	case secret.mustRotate:
-		add(codeRotate, "rotate: a former recipient could decrypt this value")
+		add(codeRotate, "rotate: this value was plaintext, or a former recipient could decrypt it")
 	}
 	if unnamed != nil {
 		add(codeUnnamedRecipient, "no name for %s", join(unnamed))

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-json-experiment/json"
 )
@@ -216,6 +217,9 @@ const maxKeyExchanges = 30_000
 // there is none. Without one, "always" applies, and the result includes it as AGE_RECIPIENTS.
 func (c *request) encryptValues(values map[string]typedValue, list string) (secrets map[string]string, listRevision *uint64, err error) {
 	delete(values, recipientsKey)
+	if _, ok := values[""]; ok {
+		return nil, nil, checkKey("")
+	}
 	if len(values) == 0 {
 		return nil, nil, nil
 	}
@@ -223,12 +227,20 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		return nil, nil, errWriteTooLarge
 	}
 	secrets = map[string]string{}
-	if list == "" { // otherwise only a new rule matters, for which the leader would refuse the write
+	if fresh := c.s.node.readIndex.freshAsOf.Load(); fresh == nil || fresh.Before(c.start) {
 		if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 			return nil, nil, err
 		}
 	}
+	var names []string
+	for name := range values {
+		names = append(names, variableNames(name)...)
+	}
+	exposed := exposedValues{}
 	err = c.s.store.view(func(v *view) error {
+		for r := range v.entriesByVariable(c.ns, names) {
+			exposed.add(r.name(), r.entry().Value)
+		}
 		switch current := c.s.recipientsOf(v, c.ns); {
 		case current.Managed:
 			list = strings.Join(current.publicKeys(), " ")
@@ -270,7 +282,8 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		if err := c.checkActive(); err != nil {
 			return nil, nil, err
 		}
-		secrets[name], err = encryptSecret(recipients, c.ns, v.Type, v.Value)
+		l := label{ns: c.ns, typ: v.Type, setAt: time.Now(), mustRotate: exposed.has(name, v.Value)}
+		secrets[name], err = encryptWithLabel(recipients, l, v.Value)
 		if err != nil {
 			return nil, nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
 		}

@@ -1049,6 +1049,7 @@ func TestForwardedBatch(t *testing.T) {
 	t.Parallel()
 	c := &request{s: newReadOnlyServer(newTestStore(t, t.TempDir())), route: &route{pattern: batchPath}, ns: "app"}
 	c.r, c.start = httptest.NewRequest("POST", "/", nil), time.Now().Add(time.Hour) // it never expires
+	c.s.node.readIndex.freshAsOf.Store(&c.start)
 	c.rawBody = fmt.Appendf(nil, `{"changes":{"AGE_RECIPIENTS":{"value":"%s"},"pw":{"value":"hunter 2","seal":true,"ifRevision":7}}}`,
 		newIdentity(t).Recipient())
 	w, err := c.withoutPlaintext()

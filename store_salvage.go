@@ -100,6 +100,9 @@ func salvage(dir, name string, stdout io.Writer) error {
 	}
 	defer state.Close()
 	err = replaceFile(name, func(f *os.File) error {
+		if err := f.Chmod(0o600); err != nil { // it has the mode of the file that it replaces
+			return err
+		}
 		_, err := io.Copy(f, io.MultiReader(strings.NewReader(h.line()), state))
 		return err
 	})

@@ -46,6 +46,23 @@ func salvagedRevision(t *testing.T, dir string) (revision uint64, complete bool)
 	return h.revision, complete
 }
 
+// TestSalvageMode checks that only its owner can read a salvaged backup, also if it replaces another.
+func TestSalvageMode(t *testing.T) {
+	t.Parallel()
+	n, name := startCluster(t, 1).nodes[0], filepath.Join(t.TempDir(), "backup")
+	n.put(t, "app", "k", "v")
+	n.stop()
+	for range 2 {
+		if err := salvage(n.data, name, io.Discard); err != nil {
+			t.Fatal(err)
+		}
+		if info, err := os.Stat(name); err != nil || info.Mode() != 0o600 {
+			t.Errorf("got %v, %v; want mode 0600", info.Mode(), err)
+		}
+		os.Chmod(name, 0o644)
+	}
+}
+
 // damageFile changes a byte of each occurrence of part in a file.
 func damageFile(t *testing.T, path, part string) {
 	t.Helper()

@@ -90,9 +90,9 @@ export async function getList(path, query, options = quiet) {
   const pages = []
   for (let cursor = ''; ;) {
     const {body} = await get(path, {limit: 1000, ...query, cursor}, options)
-    pages.push(body.items)
+    pages.push(body)
     cursor = body.pagination.nextCursor
-    if (cursor === null) return {...body, items: pages.flat()}
+    if (cursor === null) return {...body, pages, items: pages.flatMap(({items}) => items)}
   }
 }
 

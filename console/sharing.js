@@ -4,8 +4,8 @@
 import {noAccess, namespaceHeader} from './tables.js'
 import {readersList} from './readers.js'
 import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
-import {loadLive, watchSecrets, needsAttention} from './store.js'
-import {get, getAll, getList} from './api.js'
+import {loadLive, loadSecretReport, watchSecrets, needsAttention} from './store.js'
+import {get, getList} from './api.js'
 import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
 import {state, canRead, canWrite, href, viewHref} from './state.js'
 import {isProduction, affectsRecipients, recipientsKey} from './services.js'
@@ -92,7 +92,8 @@ export async function secretsView(route, signal) {
     table.show(secrets, emptyState('check', 'No secret needs attention'))
     patch(total, secrets.length > 0 && `${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')}`)
     patch(advice, notes.map(note => callout('info', `Note: ${note}.`)),
-      has('rotate') && h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
+      (has('rotate') || has('plaintext')) &&
+        h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
       has('cannot-decrypt') && [
         h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
         codeBlock(`confman reseal '*'`),
@@ -126,10 +127,10 @@ export async function sharingView(route, signal) {
   await loadLive(signal, event => affectsRecipients(ns, event), async () => {
     const [{body}, report] = await Promise.all([
       get(`/namespaces/${ns}/recipients`, {}, {signal}),
-      state.namespaces.has(ns) ? getAll('/secrets', {namespaces: ns}, {signal}) : [],
+      state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal}) : {items: []},
     ])
     patch(recipients, recipientsPart(ns, body))
-    patch(secrets, secretsPart(report))
+    patch(secrets, secretsPart(report.items))
   })
   const section = (title, body) => h('section.stack', {id: title.toLowerCase()}, h('h2', title), body)
   return {

@@ -87,6 +87,12 @@ export async function loadLive(signal, isRelevant, load, interval) {
   return reload
 }
 
+/** Loads the rows of "confman secrets": any plaintext that takes the place of a secret, and the secrets. */
+export async function loadSecretReport(query, options) {
+  const {items, pages, notes = []} = await getList('/secrets', {limit: 10000, ...query}, options)
+  return {items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes}
+}
+
 /** Reports whether a finding about a secret calls for action. */
 export const needsAttention = ({code}) => code !== 'unchecked'
 
@@ -95,7 +101,7 @@ export const needsAttention = ({code}) => code !== 'unchecked'
  * node scans every namespace for them, so it is asked at most every few seconds.
  */
 export const watchSecrets = (signal, show) => loadLive(signal, isConfigEvent, async () => {
-  const {items, notes = []} = await getList('/secrets', {limit: 10000}, {signal, quiet: true})
+  const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
   show(items.filter(({findings}) => findings?.some(needsAttention)), notes)
 }, 3000)
 

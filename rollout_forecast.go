@@ -1,0 +1,117 @@
+// This file tells a dry run whether the leader would roll the write back. It applies the checks of
+// rollout_rollback.go to the values that the write would store.
+
+package main
+
+import (
+	"errors"
+	"slices"
+	"strings"
+)
+
+// forecastRollbacks returns, for each group that would try a write, whether the leader would roll the
+// write back if that group rejected it now. diff is the result of its dry run.
+func (s *server) forecastRollbacks(c *request, cmd *command, diff []difference) (forecasts []rollbackForecast, _ error) {
+	if len(diff) == 0 || c.isCheckIn() {
+		return nil, nil
+	}
+	list, err := s.node.listRollouts(cmd.NS, 0)
+	if err != nil {
+		return nil, err
+	}
+	type layerState struct {
+		ns   string
+		good uint64
+	}
+	checked := map[layerState]error{} // many groups can share a layer
+	check := func(l layerVerdict) error {
+		err, ok := checked[layerState{l.Namespace, l.Good}]
+		if !ok {
+			err = s.forecastLayer(c, cmd, diff, l)
+			checked[layerState{l.Namespace, l.Good}] = err
+		}
+		return err
+	}
+
+	for _, g := range list.Items {
+		var kept error
+		for _, l := range g.Layers {
+			latest, err := inView(s.store, func(v *view) uint64 { return v.namespaceRevision(l.Namespace) })
+			switch {
+			case err != nil:
+				return nil, err
+			case kept != nil, l.Namespace != cmd.NS && l.Good == latest: // a rollback would not write it
+			case g.Size == 0:
+				kept = keptError("no instance is running")
+			case l.GoodAt == 0:
+				kept = keptError(keptWithoutGood)
+			case !l.RollsBack:
+				kept = keptError(keptWithoutRole)
+			default:
+				kept = check(l)
+			}
+		}
+		reason, isKept := errors.AsType[keptError](kept)
+		if kept != nil && !isKept {
+			reason = keptRefused
+		}
+		forecasts = append(forecasts, rollbackForecast{g.Actor, g.Command, g.IDPrefix, kept == nil, string(reason)})
+	}
+	return forecasts, nil
+}
+
+// forecastLayer returns why a group's layer could not be restored after a write, which may be to
+// another layer. A rollback also covers the earlier changes that the group has yet to pass.
+func (s *server) forecastLayer(c *request, cmd *command, diff []difference, l layerVerdict) error {
+	values := map[string]string{} // that a rollback would restore
+	err := s.store.view(func(v *view) (err error) {
+		var earlier, own []change
+		if latest := v.namespaceRevision(l.Namespace); latest != l.Good {
+			if earlier, err = v.rollbackChanges(l.Namespace, l.GoodAt, latest, s.node.clock.now()); err != nil {
+				return keptError("it follows a change that has not passed, and cannot be rolled back")
+			}
+		}
+		if l.Namespace == cmd.NS {
+			if own, err = v.forecastChanges(cmd, diff, l.GoodAt); err != nil {
+				return err
+			}
+		}
+		for _, ch := range slices.Concat(earlier, own) {
+			if ch.Value != nil {
+				values[ch.Key] = *ch.Value
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	sets, err := s.rules.current(s.store)
+	if err != nil {
+		return err
+	}
+	violations, _, err := s.checkValues(c, values, coveringRules(sets, l.Namespace))
+	if violations != nil {
+		return keptError("a last good value would be refused by a validation rule")
+	}
+	return err
+}
+
+// forecastChanges is rollbackChanges for a write that has not been applied.
+func (v *view) forecastChanges(cmd *command, diff []difference, good uint64) ([]change, error) {
+	if strings.HasPrefix(cmd.Comment, rollbackComment) {
+		return nil, keptRollback
+	}
+	have := map[string]*entry{}
+	for _, d := range diff {
+		have[d.Key] = d.To
+	}
+	changes, err := v.changesTo(cmd.NS, have, good)
+	if err != nil {
+		return nil, err
+	}
+	if changes == nil {
+		return nil, keptError("it leaves every last good value as it is")
+	}
+	return changes, v.checkRestorable(cmd.NS, changes, good, cmd.Changes)
+}

@@ -1,0 +1,241 @@
+// This file keeps a secret from becoming plaintext unnoticed. Its rules are about variables, not
+// keys: db/password and DB_PASSWORD hold the same credential.
+//
+//   - No rollback restores plaintext for a variable that is a secret.
+//   - With KeepSecretsEncrypted, the leader refuses any write of such plaintext.
+//   - GET /api/v1/secrets reports it, whatever has stored it.
+
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+)
+
+// variableNames returns the variable name of a key, and those of its spellings for .NET.
+func variableNames(key string) []string {
+	return slices.Compact([]string{envName(key), envName(nestedKey(key)), envName(dotnetKey(key))})
+}
+
+// A variableIndex holds keys by their variable name.
+type variableIndex map[string][]string
+
+func (x variableIndex) add(key string) { x[envName(key)] = append(x[envName(key)], key) }
+
+// find returns the keys that are the same variable as key.
+func (x variableIndex) find(key string) (found []string) {
+	for i, name := range variableNames(key) {
+		for _, other := range x[name] {
+			if i == 0 || isDotnetTwin(key, other) {
+				found = append(found, other)
+			}
+		}
+	}
+	return found
+}
+
+func (ch change) isPlaintext() bool { return ch.Value != nil && !isEncrypted(*ch.Value) }
+
+// plaintextForSecrets returns, for each of changes that gives a plaintext value to a variable that is
+// a secret in ns, the key of that secret. It takes pending as already applied.
+func (v *view) plaintextForSecrets(ns string, changes, pending []change) map[string]string {
+	var keys, names []string
+	for _, ch := range changes {
+		if ch.isPlaintext() && ch.Key != recipientsKey {
+			keys, names = append(keys, ch.Key), append(names, variableNames(ch.Key)...)
+		}
+	}
+	if keys == nil {
+		return nil
+	}
+	secrets, isPending := variableIndex{}, map[string]bool{}
+	for _, ch := range pending {
+		if isPending[ch.Key] = true; ch.isSecret() {
+			secrets.add(ch.Key)
+		}
+	}
+	for r := range v.entriesByVariable(ns, names) {
+		if r.isSecret() && !isPending[r.name()] {
+			secrets.add(r.name())
+		}
+	}
+	found := map[string]string{}
+	for _, key := range keys {
+		if same := secrets.find(key); slices.Contains(same, key) {
+			found[key] = key
+		} else if same != nil {
+			found[key] = same[0]
+		}
+	}
+	return found
+}
+
+// checkStaysEncrypted implements KeepSecretsEncrypted. No write of a secret is in progress, because
+// that takes the namespace's exclusive lock.
+func (s *server) checkStaysEncrypted(c *request, cmd *command) error {
+	if !s.cfg.KeepSecretsEncrypted || c.isProbe() && !hasValues(cmd.Changes) {
+		return nil
+	}
+	check := func(v *view) error {
+		found := v.plaintextForSecrets(cmd.NS, cmd.Changes, nil)
+		if len(found) > 0 {
+			found = v.plaintextForSecrets(cmd.NS, v.withoutNoops(cmd.NS, cmd.Changes), nil)
+		}
+		if len(found) == 0 {
+			return nil
+		}
+		return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: fmt.Sprintf(
+			"nothing was changed, because KeepSecretsEncrypted refuses plaintext for a secret: %s; "+
+				"encrypt the value with -secret or ?seal, or delete the secret first", truncate(describeSecretKeys(found), 500))}
+	}
+	if s.store.view(check) == nil {
+		return nil
+	}
+	if err := s.awaitReadIndex(c, noBarrier); err != nil { // a deposed leader may have missed the deletion
+		return err
+	}
+	return s.store.view(check)
+}
+
+// describeSecretKeys formats a result of plaintextForSecrets.
+func describeSecretKeys(secrets map[string]string) string {
+	var parts []string
+	for _, key := range slices.Sorted(maps.Keys(secrets)) {
+		if secrets[key] != key {
+			key += " (the secret " + secrets[key] + ")"
+		}
+		parts = append(parts, key)
+	}
+	return joinKeys(parts)
+}
+
+// skipDeclassified removes the changes that would give a secret a plaintext value, or delete it in
+// favour of one, so that a rollback to the state past never exposes a password again.
+func (v *view) skipDeclassified(past reference, changes []change, extras *responseExtras) []change {
+	secrets := v.plaintextForSecrets(past.ns, changes, nil)
+	if len(secrets) == 0 {
+		return changes
+	}
+	skipped, variables := slices.Sorted(maps.Keys(secrets)), variableIndex{}
+	for _, key := range skipped {
+		variables.add(key)
+	}
+	extras.addNote(codePlaintextSkipped, skipped, fmt.Sprintf("%s: skipped, because a secret would revert to plaintext; %s",
+		truncate(describeSecretKeys(secrets), 500), restoreAsSecretAdvice(past, skipped[0], secrets[skipped[0]])))
+	return slices.DeleteFunc(slices.Clone(changes), func(ch change) bool {
+		return secrets[ch.Key] != "" || ch.Value == nil && variables.find(ch.Key) != nil && isEncrypted(v.valueOrEmpty(past.ns, ch.Key))
+	})
+}
+
+// restoreAsSecretAdvice explains how to give a secret the plaintext value that key had in the past.
+func restoreAsSecretAdvice(past reference, key, secret string) string {
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s"`,
+		past, shellArgs(key), past.ns, shellArgs(secret))
+}
+
+// endedSecrets locates the events that deleted a secret or replaced it with plaintext. No stored
+// record links to them, so each node scans the audit log once. The zero value is ready to use.
+type endedSecrets struct {
+	mu          sync.Mutex // protects the fields below
+	through     eventID
+	byNamespace map[string][]eventID
+}
+
+// scan reads up to limit new events, and reports whether more remain.
+func (x *endedSecrets) scan(v *view, limit int) (more bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.byNamespace == nil {
+		x.byNamespace = map[string][]eventID{}
+	}
+	if trimmed := v.appliedState().Trimmed; x.through.before(trimmed) {
+		x.through = trimmed
+	}
+	for e := range v.eventsAfter(x.through) {
+		if limit--; limit < 0 {
+			return true
+		}
+		if x.through = e.id; e.endsSecret() {
+			x.byNamespace[e.field("namespace")] = append(x.byNamespace[e.field("namespace")], e.id)
+		}
+	}
+	return false
+}
+
+// revisions returns, by key, the revisions that ended a secret of ns, as far as v shows them.
+func (x *endedSecrets) revisions(v *view, ns string) map[string][]uint64 {
+	x.scan(v, math.MaxInt)
+	x.mu.Lock()
+	ids := x.byNamespace[ns]
+	x.mu.Unlock()
+	ended := map[string][]uint64{}
+	for _, id := range ids {
+		if e := v.event(id); e != nil && e.endsSecret() { // it may have been trimmed or redacted since
+			key := e.textField("key", "type")
+			ended[key] = append(ended[key], id.Rev)
+		}
+	}
+	return ended
+}
+
+func (e *eventRecord) endsSecret() bool {
+	if len(e.replaced) == 0 || !bytes.Contains(e.json, []byte(secretHeader)) {
+		return false
+	}
+	ev := e.event()
+	return !ev.Redacted.NewValue && isEncrypted(*ev.OldValue) && (ev.NewValue == nil || !isEncrypted(*ev.NewValue))
+}
+
+// plaintextSecrets returns the plaintext entries of ns whose variable is a secret, or was one until
+// the entry took its place. ended is the result of endedSecrets.revisions.
+func (v *view) plaintextSecrets(ns string, ended map[string][]uint64) (found []secretStatus) {
+	current, former := variableIndex{}, variableIndex{}
+	for key := range ended {
+		former.add(key)
+	}
+	for r := range v.entries(ns, "", "") {
+		if r.isSecret() {
+			current.add(r.name())
+		}
+	}
+	if len(current)+len(former) == 0 {
+		return nil
+	}
+	for r := range v.entries(ns, "", "") {
+		if r.isSecret() || r.name() == recipientsKey {
+			continue
+		}
+		var replacedIn uint64
+		for _, key := range former.find(r.name()) {
+			for _, rev := range ended[key] {
+				if v.descendsFrom(r, rev) {
+					replacedIn = max(replacedIn, rev)
+				}
+			}
+		}
+		text := fmt.Sprintf("plaintext: it overwrote a secret in revision %d", replacedIn)
+		if replacedIn == 0 {
+			secrets := current.find(r.name())
+			if secrets == nil || r.entry().Value == "" {
+				continue
+			}
+			text = "plaintext: it has the variable name of the secret " + secrets[0]
+		}
+		found = append(found, secretStatus{Namespace: ns, Key: r.name(), Revision: r.rev, Findings: []finding{{codePlaintext, text}}, Access: []access{}})
+	}
+	return found
+}
+
+// descendsFrom reports whether revision rev set the key of r to plaintext, and no later one deleted it.
+func (v *view) descendsFrom(r *record, rev uint64) bool {
+	e := v.searchHistory(r.history, func(_ uint64, id eventID) bool { return id.Rev >= rev })
+	if e == nil || e.id.Rev != rev {
+		return false
+	}
+	ev := e.event() // each later event has added a version, unless one was a deletion
+	return ev.NewValue != nil && !isEncrypted(*ev.NewValue) && r.history.seq+ev.Version == e.history.seq+r.version
+}
