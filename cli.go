@@ -105,6 +105,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"export web -format yaml", "print web as YAML, with its secrets decrypted"},
 			{"export common,web -o app.json", "merge two namespaces into a JSON file"},
+			{"export common,web -expand", "replace references such as ${DB_HOST} in values"},
 			{"export web -hide -o web.toml", `write a file without secrets for "confman apply"`},
 		},
 		args:     arity{1, 1},
@@ -292,6 +293,7 @@ var commands = []subcommand{
 			{"run common,web -- ./server", "run a service; restart it when settings change"},
 			{"run -rolling -probe ./check web -- ./server", "restart one instance first, and stop if it is unhealthy"},
 			{"run -once web -- ./migrate", "run a job and ignore changes"},
+			{"run -expand common,web -- ./server", "replace references such as ${DB_HOST} in values"},
 			{"run -file web.json -signal HUP web -- ./server", "keep web.json up to date, and signal each change"},
 			{"run -once -file web.yaml web", "write web.yaml and exit"},
 		},
@@ -307,6 +309,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"sync 'secret/web common,shop'", "maintain a Secret, and restart its workloads"},
 			{"sync 'secret/db -no-restart shop'", "only update the Secret"},
+			{"sync 'secret/web -expand common,shop'", "replace references such as ${DB_HOST} in values"},
 			{"sync 'configmap/app -file app.yml shop'", "store the settings as one file"},
 		},
 		args: arity{1, unlimited},

@@ -203,6 +203,7 @@ type exportCmd struct {
 	format  fileFormat
 	outFile string
 	hide    bool // replace secrets with a placeholder
+	expand  bool
 	refs    references
 }
 
@@ -210,6 +211,7 @@ func (c *exportCmd) register(f *flag.FlagSet) {
 	registerFormat(f, &c.format)
 	f.StringVar(&c.outFile, "o", "-", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.hide, "hide", false, `write (sealed) in place of secrets, as "confman apply" expects`)
+	registerExpand(f, &c.expand)
 	c.limits.register(f)
 }
 
@@ -218,6 +220,8 @@ func (c *exportCmd) check(args []string) (err error) {
 	switch {
 	case slices.Contains(strings.Split(args[0], ","), ""):
 		return errors.New("a namespace is empty; is a shell variable unset?")
+	case c.expand && c.hide:
+		return errors.New(`-expand cannot be combined with -hide, whose output must keep its references for "confman apply"`)
 	case c.outFile == "":
 		return errors.New("-o is empty; is a shell variable unset?")
 	case formatErr == nil && filepath.Ext(c.outFile) == "":
@@ -250,6 +254,9 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	} else {
 		m, err = ls.merge(isDotnetFile(c.outFile), everyKey)
 	}
+	if err == nil && c.expand {
+		err = ls.expand(m.values, false)
+	}
 	if err != nil {
 		return err
 	}
@@ -277,7 +284,8 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 			for name, v := range values {
 				variables[name] = v.text()
 			}
-			if err := checkLimitedValues(variables, func(name string) bool { return ls[m.values[name].layer].allowed != nil }); err != nil {
+			isLimited := func(name string) bool { return ls[m.values[name].layer].allowed != nil || m.values[name].isLimited }
+			if err := checkLimitedValues(variables, isLimited); err != nil {
 				return err
 			}
 			return printEnvFile(out, variables, false, true)

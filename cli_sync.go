@@ -68,7 +68,7 @@ func (spec *syncSpec) register(f *flag.FlagSet) {
 
 func (c *syncCmd) check(args []string) error {
 	const when = "outside the quotes of an object, as in 'secret/web -no-restart shop'"
-	if err := c.rejectFlags(when, "file", "env", "allow", "no-restart"); err != nil {
+	if err := c.rejectFlags(when, "file", "env", "allow", "expand", "no-restart"); err != nil {
 		return err
 	}
 	for _, arg := range args {

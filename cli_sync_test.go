@@ -281,6 +281,8 @@ func TestSyncData(t *testing.T) {
 		typ      string
 	}{
 		{"secret/web common,shop", []string{"db/host=db1", "EMPTY=", "AGE_RECIPIENTS=age1"}, kubeData{"A": "1", "DB_HOST": "db1", "EMPTY": ""}, ""},
+		{"secret/web -expand common,shop", []string{"B=${A}2"}, kubeData{"A": "1", "B": "12"}, ""},
+		{"configmap/web common,shop", []string{"B=${A}2"}, kubeData{"A": "1", "B": "${A}2"}, ""},
 		{"secret/web -env dotnet shop", []string{"Db/Host=db1"}, kubeData{"Db__Host": "db1"}, ""},
 		{"configmap/web -allow shop=B common,shop", []string{"A=2", "B=3"}, kubeData{"A": "1", "B": "3"}, ""},
 		{"secret/web -file app.yml shop", []string{"db/host=db1"}, kubeData{"app.yml": "db:\n  host: db1\n"}, ""},
@@ -324,6 +326,7 @@ func TestSyncInvalidSettings(t *testing.T) {
 		{"secret/web common,shop", "HIDDEN_B", []string{"hidden/b=1", "hidden.b=2"}},
 		{"secret/web -file B_BASE64=b common,shop", "B_BASE64 in base64", []string{"B_BASE64=%"}},
 		{"secret/web -allow shop=* -file app.env common,shop", "unsafe in a .env file: HIDDEN", []string{"HIDDEN=${A}"}},
+		{"secret/web -expand common,shop", "cannot expand HIDDEN: it refers to a missing setting$", []string{"HIDDEN=${B}"}},
 		{"configmap/web common,shop", "ConfigMap", []string{"HIDDEN=" + secret}},
 		{"configmap/web -file app.json common,shop", "ConfigMap", []string{"HIDDEN=" + secret}},
 		{"secret/web -file c=tls.crt -file k=tls.key shop", "its private key", []string{"c=" + text(t, certFile), "k=" + text(t, otherKey)}},

@@ -38,7 +38,9 @@ const (
 	msgTextAfterQuote = "unexpected text after the closing quote; remove it or move it inside the quotes"
 
 	noteNoExpansion = "%s contains $ or `, which is not expanded; write the actual value, or use single quotes"
-	noteWholeLine   = "everything after the = is the value of %s; put each setting on its own line"
+	noteNeedsExpand = "%s contains $ or `, which is not expanded; to resolve ${NAME}, pass -expand to run, export or sync, " +
+		"and then write a quoted or escaped ${ as $${"
+	noteWholeLine = "everything after the = is the value of %s; put each setting on its own line"
 )
 
 // A setting is one assignment in a file.
@@ -412,7 +414,7 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 	_, next, hasSemicolon := strings.Cut(value, ";")
 	_, exports := cutExport(strings.TrimLeft(next, spaceChars))
 	if hasShellExpansion(value) || strings.HasPrefix(value, "$'") {
-		p.note(startLine, noteNoExpansion, name)
+		p.noteUnexpanded(startLine, name, value)
 	}
 	if hasSemicolon && exports {
 		p.note(startLine, noteWholeLine, name)
@@ -425,6 +427,17 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 	}
 	if unicodeEscape.MatchString(value) {
 		p.note(startLine, `%s contains a \u escape, which is not decoded; write the character itself`, name)
+	}
+}
+
+// noteUnexpanded warns about text that a shell would expand. It suggests -expand if the text has
+// references, unless one is to the variable itself, which would be a cycle.
+func (p *envParser) noteUnexpanded(line int, name, text string) {
+	names := referredNames(text)
+	if names == nil || slices.Contains(names, name) || slices.Contains(names, envName(name)) {
+		p.note(line, noteNoExpansion, name)
+	} else {
+		p.note(line, noteNeedsExpand, name)
 	}
 }
 
@@ -498,7 +511,7 @@ func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 		p.note(line, `%s loses its inner quotes, as in a shell; use single quotes around it, or \"`, name)
 	}
 	if expanded {
-		p.note(line, noteNoExpansion, name)
+		p.noteUnexpanded(line, name, b.String())
 	}
 	return b.String(), ""
 }
@@ -576,7 +589,7 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 		p.note(startLine, `\n and \r in %s are decoded as newlines; use \\n for a literal \n`, name)
 	}
 	if expanded {
-		p.note(startLine, noteNoExpansion, name)
+		p.noteUnexpanded(startLine, name, strings.ReplaceAll(text, `\$`, ""))
 	}
 	return b.String(), ""
 }

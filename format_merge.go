@@ -76,6 +76,8 @@ type layerValue struct {
 	isSecret bool   // stored encrypted; the value may have been decrypted
 	isField  bool   // of the object that is stored under key
 	order    []int  // sorts the fields of an object as they were written
+
+	isLimited bool // holds text from a layer under -allow; set only by -expand
 }
 
 // A merger merges layers. While it does, a field of an object that is stored whole can be a key of

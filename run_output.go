@@ -22,6 +22,7 @@ type delivery struct {
 	files     []managedFile
 	dotnet    bool // name variables as .NET expects
 	filesOnly bool // nothing is passed as a variable
+	expand    bool // replace ${NAME} in values; see run_expand.go
 }
 
 // A managedFile is one use of -file.
@@ -40,6 +41,7 @@ func (d *delivery) register(f *flag.FlagSet) {
 		}
 		return nil
 	})
+	registerExpand(f, &d.expand)
 }
 
 // addFile parses one use of -file.
@@ -101,23 +103,31 @@ type output struct {
 	files []map[string]typedValue // the keys of each file of the delivery, except a .env file
 	notes []string                // warnings about the merge
 	err   error                   // why it is incomplete
+
+	limited map[string]bool // with -expand, the variables that hold text from a layer under -allow
 }
 
 // output merges the layers, which must have been decrypted.
 func (ls layers) output() output {
 	d := ls[0].delivery
 	o := output{env: ls.env(), err: ls.collision(), files: make([]map[string]typedValue, len(d.files))}
-	if o.err != nil || !d.needsKeys() {
+	if o.err != nil || !d.needsKeys() && !d.expand {
 		return o
 	}
 	if slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
-		o.err = errors.New("the cached settings are from an older version and lack the keys and types that -file " +
-			"and -env need; start once while the server is reachable")
+		o.err = errors.New("the cached settings are from an older version and lack the keys and types that -file, " +
+			"-env and -expand need; start once while the server is reachable")
 		return o
+	}
+	if d.expand {
+		o.err = ls.expandEnv(&o)
 	}
 	merge := func(path string, includes func(key string) bool) (values map[string]typedValue) { // "" is -env dotnet
 		m, err := ls.merge(path == "" || isDotnetFile(path), includes)
-		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil {
+		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil && d.expand {
+			o.err = ls.expand(m.values, path == "")
+		}
+		if o.err == nil {
 			values, o.err = m.typedValues()
 		}
 		o.notes = slices.Concat(o.notes, m.notes, m.unreadKeyNotes(path))
@@ -319,7 +329,7 @@ func (ls layers) render() (contents [][]byte, err error) {
 		default:
 			text, _ := formatEnvFile(o.env, false) // only plain output can fail
 			contents[i] = []byte(text)
-			err = checkLimitedValues(o.env, func(name string) bool { return ls[ls.last(name)].allowed != nil })
+			err = checkLimitedValues(o.env, func(name string) bool { return ls[ls.last(name)].allowed != nil || o.limited[name] })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cannot write %s: %w", f.path, err)
@@ -346,8 +356,14 @@ func (ls layers) validate() error {
 // invalidReason explains why validate fails, without revealing anything about the layers other than
 // the one at index.
 func (ls layers) invalidReason(index int) string {
-	if err, ok := errors.AsType[missingError](ls.validate()); ok {
+	err := ls.validate()
+	if _, isMissing := errors.AsType[missingError](err); isMissing {
 		return err.Error()
+	}
+	if e, ok := errors.AsType[expandError](err); ok && e.layer == index {
+		return e.summary()
+	} else if ok {
+		return "cannot expand a value of another layer"
 	}
 	own := ls[index] // without what later layers override
 	own.decrypted, own.keys = ls[index:index+1].env(), maps.Clone(own.keys)
@@ -356,7 +372,7 @@ func (ls layers) invalidReason(index int) string {
 		overrides := groupKeys(later.keys, dotnetID)
 		maps.DeleteFunc(own.keys, func(key string, _ typedValue) bool { return overrides[dotnetID(key)] != nil })
 	}
-	err := layers{own}.validate()
+	err = own.alone().validate()
 	if _, isMissing := errors.AsType[missingError](err); err == nil || isMissing {
 		return "the settings are invalid in combination with another layer"
 	}

@@ -257,7 +257,7 @@ func (s *settingsState) lastGood() layers {
 func (s *settingsState) fail(reason func(index int) string) {
 	s.failures = make([]string, len(s.latest))
 	for i := range s.latest {
-		if !s.latest[i : i+1].sameOutput(s.current[i : i+1]) {
+		if !s.latest[i].alone().sameOutput(s.current[i].alone()) {
 			s.failures[i] = reason(i)
 		}
 	}

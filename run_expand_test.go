@@ -1,0 +1,184 @@
+// Tests of -expand across layers, and in a running service. See also testdata/script/expand.txtar.
+
+package main
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// expandingLayers parses layers as TestMergeLayers does, for a client with -expand.
+func expandingLayers(c *apiClient, text string) layers {
+	c.delivery.expand = true
+	var all []map[string]typedValue
+	for l := range strings.SplitSeq(text, " | ") {
+		all = append(all, typedValues(strings.Split(l, "; ")...))
+	}
+	return layersFrom(c, all...)
+}
+
+func TestExpandLayers(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		layers string // as in TestMergeLayers
+		flags  string // files, or dotnet
+		allow  string // for the second layer
+		want   string // U, in the first file or else as a variable
+		phrase string // of the error
+	}{
+		// Names.
+		{layers: "U = ${DB_HOST}; DB_HOST = dev | db/host = prod", want: "prod"},
+		{layers: "U = ${DB_HOST}; DB_HOST = dev | db/host = prod", flags: "a.json", want: "prod"},
+		{layers: "U = ${p} ${P}; p = 1; P = 2", want: "1 2"},
+		{layers: "U = ${p} ${P}; p = 1; P = 2", flags: "a.json", want: "1 2"},
+		{layers: "U = ${USER}; user = ana", want: "ana"},
+		{layers: "U = ${PATH}; PATH = /bin | path = other", want: "/bin"},
+		{layers: "U = ${A_B}; a.b = 1; a-b = 2", flags: "a.json", phrase: "several keys"},
+		{layers: "U = x; a.b = 1; a-b = 2", flags: "a.json", want: "x"},
+		{layers: "U = ${DB_HOST}; db/host = 1 | db = 2", flags: "a.json", phrase: "missing setting"},
+		{layers: "U = ${DB_HOST} ${Db__Host}; Db/Host = dev | Db__Host = prod", flags: "dotnet", want: "prod prod"},
+		{layers: "U = ${DB_HOST}; Db/Host = dev | db:host = prod", flags: "appsettings.json", want: "prod"},
+		{layers: "U = ${NO} | U = 1", want: "1"},
+
+		// Types.
+		{layers: "U = ${N} ${B} ${J} ${Z:-null}; N number 1.10; B bool true; J json [\"${N}\"]; Z json null", want: `1.10 true ["${N}"] null`},
+		{layers: `U json ["${NO}"]`, want: `["${NO}"]`},
+		{layers: `U = ${O_A}; O json {"a":"${NO}"} | O/b = 1`, flags: "a.json", want: "${NO}"},
+
+		// A key with a file of its own is not expanded there, but others can refer to it.
+		{layers: "U = ${A}; A = 1", flags: "U=u", want: "${A}"},
+		{layers: "U = ${NO}", flags: "U=u", want: "${NO}"},
+		{layers: "U = <${PW}>; pw = 1 | pw = 2", flags: "a.env pw=pw", want: "<2>"},
+		{layers: "U = <${PW}>; pw = 1", flags: "dotnet pw=pw", want: "<1>"},
+
+		// Limited layers.
+		{layers: "U = <${T}>; S = s | T = ${S} $${S}", allow: "T", want: "<${S} $${S}>"},
+		{layers: "U = <${T}>; S = s | T = ${S}", allow: "T", flags: "a.json", want: "<${S}>"},
+		{layers: "S = s | U = ${S}", allow: "U", want: "${S}"},
+		{layers: "U = ${S}; S = s | S = other", allow: "T", want: "s"},
+		{layers: "U = ${t}; t = own | T = 1; t = 2", allow: "T", want: "own"},
+		{layers: "U = ${NODE_OPTIONS}; NODE_OPTIONS = own | node_options = 2", allow: "node_options", want: "own"},
+		{layers: "U = ${V}; V = ${T}{S}; S = s | T = $", allow: "T", want: "${S}"},
+		{layers: "U = ${V}; V = ${T}S | T = $", allow: "T", flags: "a.env", phrase: "unsafe in a .env file: U, V;"},
+		{layers: "U = ${V}; V = ${T}S | T = $", flags: "a.env", want: "$S"},
+
+		// A variable holds less than a file.
+		{layers: "U = ${A}${A}; A = " + strings.Repeat("x", 100_000), phrase: "cannot expand U: the result exceeds"},
+		{layers: "U = ${A}${A}; A = " + strings.Repeat("x", 100_000), flags: "a.json", want: strings.Repeat("x", 200_000)},
+	} {
+		c := new(apiClient)
+		for _, flag := range strings.Fields(tc.flags) {
+			if flag == "dotnet" {
+				c.delivery.dotnet = true
+			} else {
+				c.delivery.addFile(flag)
+			}
+		}
+		if tc.allow != "" {
+			c.limits = layerLimits{"l1": {tc.allow}}
+		}
+		ls := expandingLayers(c, tc.layers)
+		o, err := ls.output(), ls.validate()
+		got := o.env["U"]
+		if len(o.files) > 0 && o.files[0]["U"].Type != "" {
+			got = o.files[0]["U"].Value
+		}
+		if tc.phrase == "" && (got != tc.want || err != nil) || tc.phrase != "" && !strings.Contains(fmt.Sprint(err), tc.phrase) {
+			t.Errorf("%.100s with %q: got %.100q, %v; want %.100q%s", tc.layers, tc.flags, got, err, tc.want, tc.phrase)
+		}
+	}
+}
+
+func TestExpandSameOutput(t *testing.T) {
+	t.Parallel()
+	for _, files := range [][]string{nil, {"a.json"}} {
+		with := func(text string) layers { return expandingLayers(clientWithFiles(files...), text) }
+		if !with("U = ${A} | A = 1").sameOutput(with("U = 1 | A = 1")) {
+			t.Errorf("%q: a reference differs from its value", files)
+		}
+		if with("U = ${A} | A = 1").sameOutput(with("U = $${A} | A = 1")) {
+			t.Errorf("%q: a reference equals its text", files)
+		}
+	}
+}
+
+// TestExpandReasons checks the reports for each layer. They name no key of another layer and no
+// missing name, and do not blame a layer for a reference that another one satisfies.
+func TestExpandReasons(t *testing.T) {
+	t.Parallel()
+	const missing, other = "cannot expand U: it refers to a missing setting", "cannot expand a value of another layer"
+	for _, tc := range []struct {
+		current, latest string
+		want            []string
+	}{
+		{"U = ${A} | A = 1", "U = ${B} | A = 1", []string{missing, ""}},
+		{"U = ${A} | A = 1", "U = ${A} | B = 1", []string{"", other}},
+		{"U = ${A} | A = 1", "U = ${A}; V = \x00 | A = 1", []string{validateEnv(map[string]string{"V": "\x00"}).Error(), ""}},
+		{"U = ${A:-1} | A = 2", "U = ${B:-1} | A = ${B}", []string{other, strings.Replace(missing, "U", "A", 1)}},
+	} {
+		s := settingsState{current: expandingLayers(new(apiClient), tc.current), latest: expandingLayers(new(apiClient), tc.latest)}
+		s.fail(s.latest.invalidReason)
+		if diff := cmp.Diff(tc.want, s.failures); diff != "" {
+			t.Errorf("%q (-want +got):\n%s", tc.latest, diff)
+		}
+	}
+
+	s := &supervisor{client: clientWithFiles("conf=conf"), child: new(child)}
+	s.started = expandingLayers(s.client, "U = ${A:-0}; conf = c | A = 1; B = 2")
+	s.current = expandingLayers(s.client, "U = ${B:-0}; conf = c | A = 1; B = 2")
+	if s.findStaleVariables(); !strings.HasSuffix(s.stale[0], ": U") || s.stale[1] != "" {
+		t.Errorf("got the stale variables %q, want U in the first layer", s.stale)
+	}
+}
+
+// TestExpandOlderCache checks that a cache without types is not expanded by guesswork.
+func TestExpandOlderCache(t *testing.T) {
+	t.Parallel()
+	c := apiClient{delivery: delivery{expand: true}}
+	ls := layers{c.prepareLayer(reference{ns: "web"}, layer{Values: map[string]string{"U": "${A}", "A": "1"}}).decrypt()}
+	if err := ls.validate(); err == nil || !strings.Contains(err.Error(), "older version") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+// TestRunExpandRollsBack follows a service through a change to a setting that it refers to, and
+// through the deletion of that setting.
+func TestRunExpandRollsBack(t *testing.T) {
+	t.Parallel()
+	n, base, prod := sharedNode(t), "expand-base", "expand-prod"
+	n.put(t, base, "LEVEL", "level-${NUMBER}")
+	n.put(t, prod, "NUMBER", "1")
+	n.put(t, prod, "OTHER", "1")
+	s, key := newShell(t, adminKey, n), n.addKey(t, prod, "app", "expand-*")
+	svc := startRolling(t, key, n, "-expand", base+","+prod)
+	n.waitForRollout(t, prod, rolloutComplete, 1)
+	n.put(t, prod, "NUMBER", "2")
+	svc.waitForNote("level-2")
+	n.waitForRollout(t, prod, rolloutComplete, 1)
+
+	s.mustFailRollout("rolled back in revision", "rm", prod, "NUMBER")
+	if e := n.lastEvent(t, prod); !strings.HasSuffix(e.Comment, "cannot expand a value of another layer") || n.get(t, prod, "NUMBER").Value != "2" {
+		t.Errorf("got %+v, want a rollback that names no key of %s", e, base)
+	}
+	svc.waitForStderr("cannot expand LEVEL: it refers to a missing setting (NUMBER)")
+	waitForStarts(t, []*service{svc}, "level-1 level-2")
+}
+
+func TestRunSuggestsExpandOnce(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "suggest-expand"
+	n.put(t, ns, "A", "1")
+	n.put(t, ns, "LEVEL", "1")
+	svc := newShell(t, adminKey, n).startService("-healthy", "0s", ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	for _, level := range []string{"${A}", "${A}2"} {
+		n.put(t, ns, "LEVEL", level)
+		svc.waitForNote(level)
+	}
+	if stderr := svc.errorOutput(); strings.Count(stderr, "add -expand") != 1 {
+		t.Errorf("got %q, want one warning", stderr)
+	}
+}
