@@ -590,7 +590,7 @@ func TestConsoleRollout(t *testing.T) {
 	review("bad")
 	p.click("Roll back if it fails")
 	p.click("Save")
-	p.waitText("It was not rolled back", "#outcomes")
+	p.waitText("Rollout failed in shop.", "#failures")
 	blame := fmt.Sprintf("Revision @%d by ops@test changed LEVEL. Reported by", n.get(t, ns, "LEVEL").Revision)
 	bo := b.openSignedIn(n, c.putAPIKey("bo", `{"role":"admin"}`), "#/"+ns+"/COLOR")
 	bo.fill("Value", "red")
@@ -599,11 +599,12 @@ func TestConsoleRollout(t *testing.T) {
 	bo.waitText("Will restart", "#impact")
 	bo.waitGone("Roll back if it fails")
 	bo.confirm()
-	bo.waitText("It was not rolled back", "#outcomes")
 	bo.visit("#/-/cluster")
+	bo.click("Details")
 	bo.waitText(blame, "#failures")
 	bo.click("Restore the last good settings")
 	bo.waitText("1 setting will change in one revision. LEVEL bad → 2", "#dialog")
+	bo.waitGone("Duration")
 	bo.confirm()
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2", "COLOR": "red"})
 	p.call(p.session, "Page.bringToFront", nil)
@@ -641,14 +642,14 @@ func TestConsoleRollingGroups(t *testing.T) {
 	p.waitText("2 of 2 instances updated", "#toast")
 	review("as-app", "bad", "rolled back automatically")
 	p.click("Save")
-	p.waitText("It was rolled back in", "#outcomes")
+	p.waitText("A change was rolled back in", "#rollback")
 	if e := n.lastEvent(t, "as-app"); e.Actor != "as-app" || n.get(t, "as-app", "LEVEL").Value != "2" {
 		t.Errorf("got %s, want a rollback to 2 by the leader", e.raw)
 	}
-	p.click("Dismiss outcome")
+	p.waitFor(`!$('outcomes').children.length`)
 
 	review("as-reader", "bad", "Roll back if it fails")
-	p.waitGone("rolled back automatically")
+	p.waitText("The leader will not roll this change back if sh fails, because the API key does not have the role app", "#impact")
 	p.click("Save")
 	p.waitText("It was rolled back in", "#outcomes")
 	p.waitText("This setting does not exist", "#panel")
@@ -659,10 +660,13 @@ func TestConsoleRollingGroups(t *testing.T) {
 	n.patch(t, "as-reader", `{"LEVEL":"bad","OTHER":"1"}`)
 	failed := n.lastEvent(t, "as-reader").Revision
 	p.visit("#/")
-	p.waitText(fmt.Sprintf("Rollout failed in as-reader. Revision @%d by ops@test changed LEVEL, OTHER.", failed), "#failures")
+	p.waitText("Rollout failed in as-reader. The change was not rolled back.", "#failures")
+	p.click("Details")
+	p.waitText(fmt.Sprintf("Revision @%d of as-reader by ops@test changed LEVEL, OTHER.", failed), "#failures")
 	limited := b.openSignedIn(n, c.putAPIKey("limited", `{"role":"admin","namespaces":["common"]}`), "")
 	limited.waitText("Rollout failed in common.", "#failures")
-	limited.waitFor(`!/Revision|LEVEL|Restore/.test($('failures').innerText) && $('failures').children.length === 1`)
+	limited.click("Details")
+	limited.waitFor(`!/Revision|LEVEL|Restore/.test($('failures').innerText) && document.querySelectorAll('.failure').length === 1`)
 	n.put(t, "as-reader", "LEVEL", "3")
 	limited.waitFor(`!$('failures')`)
 }
@@ -752,9 +756,9 @@ func TestConsoleWatches(t *testing.T) {
 		p.click("Save")
 		p.waitSaved()
 	}
-	waitOutcomes := func(want int) {
+	waitForRollback := func() {
 		t.Helper()
-		p.waitFor(fmt.Sprintf(`$('outcomes').children.length === %d && state.guardedChanges === 0`, want))
+		p.waitFor(`$('outcomes').innerText.includes('It was rolled back') && state.guardedChanges === 0`)
 		report(stateRunning, latest())
 		p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => !$('failures'))`)
 		p.evalString(`fill($('outcomes'))`)
@@ -765,7 +769,7 @@ func TestConsoleWatches(t *testing.T) {
 	save("A", "bad", true)
 	save("B", "other", false)
 	report(stateFailed, good)
-	waitOutcomes(2)
+	waitForRollback()
 	checkValues(t, n, ns, map[string]string{"A": "good", "B": "other"})
 
 	// A rollback does not restore a value that never passed.
@@ -773,7 +777,7 @@ func TestConsoleWatches(t *testing.T) {
 	save("A", "bad", false)
 	save("A", "worse", true)
 	report(stateFailed, good)
-	waitOutcomes(2)
+	waitForRollback()
 	checkValues(t, n, ns, map[string]string{"A": "good"})
 
 	// Instances that die after they have passed are not counted as updated.
@@ -1564,6 +1568,45 @@ func TestConsoleOffboarding(t *testing.T) {
 	p.waitFor(fmt.Sprintf(`!!$('change-%d')`, n.get(t, "pay-prod", "EDIT").Revision))
 }
 
+// TestConsoleKeepsQuiet checks that routine matters get neither a warning nor a row of their own.
+func TestConsoleKeepsQuiet(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	s := newShell(t, adminKey, n)
+	ana, owner := s.newAgeKey("ana.key"), s.newAgeKey("owner.key")
+	s.wantExit(0, "", "share -always -y * owner "+owner)
+	s.wantExit(0, "", "share -always -y *-prod,wiki ana "+ana)
+	for _, ns := range []string{"a-prod", "b-prod", "c-prod", "wiki", "a-dev"} {
+		n.patch(t, ns+"?seal", `{"TOKEN":"1"}`)
+		n.put(t, ns, "PORT", "80")
+	}
+	p := b.openSignedIn(n, adminKey, "#/-/compare/a-dev/a-prod")
+	p.waitText("The lists of recipients differ, which is not counted.")
+	p.waitGone(recipientsKey)
+
+	p.visit("#/-/import/a-dev")
+	p.fill("Settings to import", "NEW=1")
+	p.click("Review")
+	p.waitReview()
+	p.waitFor(`!$('dialog').querySelector('.callout')`)
+	p.closeDialog()
+	p.click("Discard")
+
+	// One unshare is one row, whether or not its author can re-encrypt.
+	for _, author := range []*shell{newShell(t, adminKey, n), s} {
+		before := n.put(t, "a-dev", "PORT", author.dir).Revision
+		author.run("", "unshare", "-y", "*", "ana")
+		p.visit("#/")
+		p.visit("#/-/history")
+		p.waitFor(fmt.Sprintf(`$('change-%d')?.previousElementSibling?.matches('.fold:first-child') === true`, before))
+	}
+
+	reader := b.openSignedIn(n, readerKey, "#/a-dev")
+	reader.waitText("Read-only", ".page-title")
+	p.visit("#/a-dev")
+	p.waitGone("Read-only")
+}
+
 // TestConsoleEnvSecrets checks how secrets affect the home page, and the import and export of a .env
 // file.
 func TestConsoleEnvSecrets(t *testing.T) {
@@ -1744,6 +1787,8 @@ func TestConsoleApplications(t *testing.T) {
 	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
 		p.visit(view)
 		p.waitText("Rollout failed in "+ns, "#failures")
+		p.click("Details")
+		p.waitText("exit status 3", "#failures")
 		p.waitGone("Restore") // the user is a reader
 	}
 	p.visit("#/")
@@ -1794,7 +1839,9 @@ func TestConsoleSyncedObjects(t *testing.T) {
 	p.waitText(fmt.Sprintf("@%d Changes since not owned by sync", db.Revision), "tbody")
 
 	p.visit("#/-/service/" + service)
+	p.click("Details")
 	p.waitText("secret/db@shop failed: not owned by sync", "#failures")
+	p.click("Details")
 	p.click("Select LEVEL")
 	p.click("Promote…")
 	p.waitText("A rollout failed in "+ns, "#dialog")

@@ -1,9 +1,11 @@
 // Actions that several views offer. Each write ends in a review.
 
 import {review, reviewBatch, serverWarning} from './review.js'
+import {lastGoodRequest} from './failures.js'
+import {changesOf} from './verdict.js'
 import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
-import {batchRequest, configPath, send, getAll} from './api.js'
+import {batchRequest, send, getAll} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
@@ -183,22 +185,14 @@ export function restore(ref, keys) {
   })
 }
 
-/**
- * Returns the keys of a failed change to their last good values. If they already have those, a
- * later change failed too, so it restores every key that differs.
- * @param {import('./failures.js').FailedLayer} layer
- */
-export async function restoreLastGood({namespace: ns, goodAt, failed}) {
-  const from = `${ns}@${goodAt}`, suspects = new Set(failed.flatMap(({keys}) => keys ?? []))
-  const differing = (await getAll(configPath(ns), {diff: from})).map(({key}) => key)
-  const keys = differing.filter(key => suspects.has(key) && key !== recipientsKey)
-  return reviewBatch(ns, {
-    title: ['Restore the last good settings of ', mono(ns)],
-    input: {comment: `Restore the last good settings after revision ${failed[0].revision} failed`},
-    request: {method: 'PUT', query: {from, key: keys.length < differing.length ? keys : []}},
-    isRecovery: true,
-  })
-}
+/** @param {import('./verdict.js').Layer} layer */
+export const restoreLastGood = async layer => reviewBatch(layer.namespace, {
+  title: ['Restore the last good settings of ', mono(layer.namespace)],
+  input: {comment: `Restore the last good settings after revision ${changesOf(layer)[0].revision} failed`},
+  request: await lastGoodRequest(layer),
+  isRecovery: true,
+  isPermanent: true, // a revert would store the bad values again
+})
 
 /** Shows when a temporary change reverts, and offers to keep it or undo it now. */
 export function revertNotice(revert, change) {

@@ -1,14 +1,17 @@
-// The application instances that use a namespace, as they report themselves.
+// The instances that use a namespace: the rollout of each -rolling group, and all other instances.
 
-import {noAccess, namespaceHeader} from './tables.js'
-import {loadInstances} from './programs.js'
+import {noAccess, namespaceHeader, rollbackLine} from './tables.js'
+import {failureDetails} from './failures.js'
+import {changeLines, conclusionOf, describeProgress, isStopped, memberTones, progressBar, stateBadge,
+  toneOf} from './verdict.js'
+import {loadInstances, isMemberOf, withDistinctNames} from './programs.js'
 import {ignoreOutage} from './store.js'
 import {badge, callout, codeBlock, emptyState, recordCell, recordTable, revisionLink} from './components.js'
-import {canRead, viewHref} from './state.js'
+import {on, canRead, viewHref} from './state.js'
 import {ago, clockTime, count, mono, runCommand} from './format.js'
 import {h, patch, renderList, sleep} from './dom.js'
 
-// The label and the tone of each state, with the most urgent first.
+// The label and the tone of each state of a report, with the most urgent first.
 const states = {
   failed: ['failed', 'danger'],
   starting: ['starting', 'info'],
@@ -17,58 +20,122 @@ const states = {
   'next-start': ['at next start'],
 }
 const urgency = program => Object.keys(states).indexOf(program.state)
+const byName = (a, b) => a.name.localeCompare(b.name, 'en', {numeric: true})
 
-function instanceRow(ns, {name, actor, state, since, until, revision, reason}) {
-  const [label, tone] = states[state] ?? [state]
+/** Renders an instance. stage is its state in a rollout, if the leader has told it. */
+function instanceRow(ns, {name, actor, state, stage, since, until, revision, reason}) {
+  const [label, tone] = stage ? [stage, memberTones[stage]] : states[state] ?? [state]
   const changes = state === 'failed' && revision > 0 &&
     h('p.hint', h('a', {href: viewHref('compare', `${ns}@${revision}`, ns)}, 'Changes since'))
   return h('tr',
-    h('th', {scope: 'row'}, mono(name), h('p.hint', 'reported by ' + actor)),
-    recordCell('State', badge(label, tone),
-      h('p.hint', state === 'waiting' && until ? 'until ' + clockTime(new Date(until)) : ago(since))),
+    h('th', {scope: 'row'}, mono(name), !stage && h('p.hint', 'reported by ' + actor)),
+    recordCell('State', h('div.row', badge(label, tone),
+      h('span.hint', state === 'waiting' && until && !stage ? 'until ' + clockTime(new Date(until)) : ago(since)))),
     recordCell('Revision', revision ? revisionLink(ns, revision) : h('span.muted', 'none'), changes),
     recordCell('Reason', reason ? h('p', reason) : h('span.muted', '–')))
 }
 
-const lockedOutWarning = ({actor, command}) => callout('warning',
-  `API key ${actor} no longer has access, so its instances of ${command} may still run old settings.`)
+/** Creates a table of instances, whose rows keep their elements for as long as they do not change. */
+function instanceTable(ns, label) {
+  const rows = h('tbody'), element = recordTable(label, ['Instance', 'State', 'Revision', 'Reason'], rows)
+  const signatureOf = ({id, name, actor, state, stage, since, until, revision, reason}) =>
+    JSON.stringify([id, name, actor, state, stage, since, until, revision, reason])
+  return {
+    element,
+    show(programs) {
+      renderList(rows, programs, signatureOf, program => instanceRow(ns, program))
+      element.hidden = !programs.length
+    },
+  }
+}
+
+/** Renders where the rollout of a group stands. @param {import('./verdict.js').Verdict} group */
+function groupSummary(group) {
+  const {state, actor, command, layers} = group
+  const conclusion = isStopped(group) ? conclusionOf(group)
+    : state === 'locked-out' ? `API key ${actor} no longer has access, so its instances of ${command} may still run ` +
+      'old settings. Restart them with a valid one.'
+    : describeProgress(group) + '.'
+  return [
+    h('div.row', h('h2.mono', command), stateBadge(state), h('span.grow'),
+      h('span.hint', `API key ${actor} · ${layers.map(({namespace}) => namespace).join(', ')}`)),
+    h('p.conclusion', {class: toneOf(state)}, conclusion),
+    isStopped(group) ? failureDetails(group) : changeLines(group),
+    progressBar(group),
+  ]
+}
+
+/** Creates the card of a group. */
+function groupCard(ns, {actor, command}) {
+  const summary = h('div.rollout-summary'), table = instanceTable(ns, `Instances of ${command} with API key ${actor}`)
+  table.element.classList.remove('card')
+  return {
+    element: h('section.card.rollout', summary, table.element),
+    show(group, programs) {
+      const stages = new Map(group.members?.map(({id, state}) => [id, state]))
+      patch(summary, groupSummary(group))
+      table.show(programs.filter(program => isMemberOf(program)(group))
+        .map(program => ({...program, stage: stages.get(program.id)})).sort(byName))
+    },
+  }
+}
 
 /** @type {import('./router.js').View} */
 export async function applicationsView(route, signal) {
   const {ns} = route
   if (!canRead(ns)) return noAccess(ns)
-  const warning = h('div', {role: 'alert'}), total = h('p.muted', {id: 'total', role: 'status'}), rows = h('tbody')
-  const table = recordTable('Applications', ['Instance', 'State', 'Revision', 'Reason'], rows)
+  const warning = h('div', {role: 'alert'}), total = h('p.muted', {id: 'total', role: 'status'})
+  const cards = new Map(), rollouts = h('div.stack', {id: 'rollouts'}), others = instanceTable(ns, 'Applications')
   const empty = h('div.card', emptyState('grid', 'No applications are reporting',
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
     codeBlock(runCommand(ns))))
+  let instances = await loadInstances(ns)
 
-  async function load() {
-    const {items, lockedOut, unreadNodes} = await loadInstances(ns)
-    items.sort((a, b) => urgency(a) - urgency(b) || a.name.localeCompare(b.name, 'en'))
-    const signatureOf = ({id, actor, state, since, until, revision, reason}) =>
-      JSON.stringify([id, actor, state, since, until, revision, reason])
-    renderList(rows, items, signatureOf, program => instanceRow(ns, program))
-    table.hidden = !items.length
-    empty.hidden = items.length > 0
-    const tallies = [...Map.groupBy(items, ({state}) => states[state]?.[0] ?? state)]
+  function draw() {
+    const groups = [...instances.groups, ...instances.lockedOut.map(group => ({...group, state: 'locked-out'}))]
+    const programs = withDistinctNames(instances.items), idOf = ({actor, idPrefix}) => `${idPrefix} ${actor}`
+    for (const group of groups) {
+      if (!cards.has(idOf(group))) cards.set(idOf(group), groupCard(ns, group))
+      cards.get(idOf(group)).show(group, programs)
+    }
+    renderList(rollouts, groups, idOf, group => cards.get(idOf(group)).element)
+
+    const rest = programs.filter(program => !groups.some(isMemberOf(program)))
+      .sort((a, b) => urgency(a) - urgency(b) || byName(a, b))
+    const tallies = [...Map.groupBy(rest, ({state}) => states[state]?.[0] ?? state)]
       .map(([label, {length}]) => `${length} ${label}`)
-    patch(total, items.length > 0 && `${count(items.length, 'instance')}: ${tallies.join(', ')}`)
-    patch(warning, lockedOut.map(lockedOutWarning),
-      unreadNodes && callout('warning', `Instances connected to ${unreadNodes.join(', ')} could not be listed.`))
+    others.show(rest)
+    patch(total, rest.length > 0 &&
+      `${count(rest.length, groups.length ? 'other instance' : 'instance')}: ${tallies.join(', ')}`)
+    empty.hidden = groups.length + rest.length > 0
   }
+
+  const drawWarning = () => patch(warning, instances.unreadNodes &&
+    callout('warning', `Instances connected to ${instances.unreadNodes.join(', ')} could not be listed.`))
 
   async function poll() {
-    for (await sleep(2000); !signal.aborted; await sleep(2000)) {
+    const pause = () => sleep(instances.groups.some(({state}) => state === 'in-progress') ? 1000 : 2000)
+    for (await pause(); !signal.aborted; await pause()) {
       if (document.hidden) continue
-      await load().catch(error => {
+      try {
+        instances = await loadInstances(ns)
+        draw()
+        drawWarning()
+      } catch (error) {
         ignoreOutage(error)
         patch(warning, callout('warning', `This list may be out of date: ${error.detail}.`))
-      })
+      }
     }
   }
-  await load()
+  on('failures', draw, signal)
+  draw()
+  drawWarning()
   poll()
-  return {title: 'Applications of ' + ns, content: [h('div', namespaceHeader(route)), warning, total, table, empty]}
+  return {
+    title: 'Applications of ' + ns,
+    content: [
+      h('div', namespaceHeader(route)), warning, rollbackLine(ns, signal), rollouts, total, others.element, empty,
+    ],
+  }
 }

@@ -10,7 +10,7 @@ import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTa
   productionBadge} from './components.js'
 import {parseTime} from './time.js'
 import {canWrite, href, viewHref, go} from './state.js'
-import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey, recipientsLast} from './services.js'
+import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey} from './services.js'
 import {ago, count, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -56,7 +56,7 @@ export async function compareView({ns, args}, signal) {
   // Restoring a revision may delete a key, but copying from another namespace never does.
   const isSelectable = row => canCopy && (isRestore || row.from)
   const selectAll = checkbox('Select all', false,
-    ({target}) => select(rows.filter(row => isSelectable(row) && row.key !== recipientsKey), target.checked))
+    ({target}) => select(rows.filter(isSelectable), target.checked))
   const table = pagedTable({
     kind: 'matrix comparison', label: 'Differences',
     signatureOf: row =>
@@ -90,11 +90,13 @@ export async function compareView({ns, args}, signal) {
       const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal})
         : {body: {items: [], pagination: {}}}
       if (namespaceOf(from) === namespaceOf(to)) await addAuthors(body.items, to, signal)
-      rows = body.items.toSorted(recipientsLast)
+      rows = body.items.filter(({key}) => key !== recipientsKey)
       table.element.hidden = !from || !to
       fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ',
         count(rows.length, 'setting differs', 'settings differ'), '.',
-        canCopy && ` Select settings to ${isRestore ? 'restore' : 'copy to ' + to}.`))
+        canCopy && ` Select settings to ${isRestore ? 'restore' : 'copy to ' + to}.`),
+      rows.length < body.items.length && h('p.hint', 'The lists of ',
+        h('a', {href: viewHref('sharing', namespaceOf(to))}, 'recipients'), ' differ, which is not counted.'))
       draw()
     } catch (error) { // keep the form, so that the user can correct it
       if (error.status === undefined) throw error

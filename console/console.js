@@ -33,7 +33,8 @@
 //   drafts.js        unsaved edits and conflicts
 //   review.js        reviewing and sending a write
 //   progress.js      following the rollout of a saved change, and rolling it back
-//   failures.js      failed rollouts
+//   failures.js      polling all rollouts, and rendering those that have stopped
+//   verdict.js       the leader's verdict on a group, in words and as a progress bar
 //   programs.js      the instances that a change affects
 //   rollout.js       tallying the instances that the leader does not judge, shared with the CLI
 //   secrets.js       recipients, and describing secrets

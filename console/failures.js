@@ -1,27 +1,16 @@
-// Failed rollouts: finding them, and the notice that describes one.
+// Polls the rollouts of all namespaces, and renders those that have failed or paused.
 
+import {changeLines, changesOf, concernedLayers, conclusionOf, isStopped, mayBlameChange,
+  reasonLines} from './verdict.js'
 import {loadRollouts, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
-import {quiet, send, getAll} from './api.js'
-import {button, linkButton, revisionLink} from './components.js'
-import {state, emit, canWrite, viewHref} from './state.js'
+import {quiet, configPath, send, getAll, findNote} from './api.js'
+import {button} from './components.js'
+import {state, on, emit, canWrite} from './state.js'
 import {recipientsKey} from './services.js'
-import {count, mono} from './format.js'
 import {h, coalesce} from './dom.js'
 
-/**
- * @typedef {object} FailedLayer
- * @property {string} namespace
- * @property {number} goodAt  the revision of its last good settings, or 0
- * @property {{revision: number, actor: string, keys: string[]}[]} [failed]  the revisions that failed first
- *
- * @typedef {object} Failure  A group in GET /rollouts, or the equivalent for other applications.
- * @property {string} state   failed or paused
- * @property {string} actor   of the instances
- * @property {string} reason
- * @property {FailedLayer[]} layers  those that the user can read
- * @property {string} [kept]  why the leader did not roll the change back
- */
+/** @typedef {import('./verdict.js').Verdict} Verdict */
 
 const firstChanges = new Map() // by namespace@revision
 
@@ -50,65 +39,111 @@ function failuresOfReports(reports) {
         return {namespace, goodAt, failed: await firstChange(namespace, goodAt, seen).catch(ignoreOutage)}
       }))
     const [{actor, name, reason}] = reports.toSorted((a, b) => a.id.localeCompare(b.id))
-    return {state: 'failed', actor, reason: `${name} failed${reason && ': ' + reason}`, layers}
+    const command = name.split('@')[0]
+    return {state: 'failed', actor, command, reason: `${name} failed${reason && ': ' + reason}`, layers}
   }))
 }
 
-/** @param {Failure} failure */
-const blamedLayers = ({layers}) => layers.filter(({failed}) => failed?.length)
+/** @param {Verdict} failure */
+const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).length)
 
-/** Polls the failures of all namespaces. Every node is asked, so this can be slow. */
+/**
+ * Polls the rollouts and the instances of all namespaces. Every node is asked, so this can be slow.
+ * Only the home page needs the instances that have not failed.
+ */
 export const pollFailures = coalesce(async () => {
+  const query = {state: state.route.view !== 'home' && 'failed', limit: 10000, stale: true}
   const [rollouts, response] = await Promise.all([
-    loadRollouts().catch(ignoreOutage),
-    send({path: '/programs', query: {state: 'failed', limit: 10000, stale: true}}, quiet).catch(ignoreOutage),
+    loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),
   ])
   if (!response || !rollouts?.known) return
   const reports = outside(rollouts.lockedOut, response.body.items), groups = rollouts.items
   const all = [
-    ...groups.filter(({state}) => ['failed', 'paused'].includes(state)),
-    ...await failuresOfReports(outside(groups, reports)),
+    ...groups.filter(isStopped),
+    ...await failuresOfReports(outside(groups, reports.filter(({state}) => state === 'failed'))),
   ]
   // One change can break several applications.
-  const causeOf = failure => JSON.stringify(!blamedLayers(failure).length ? failure.layers.map(layer => layer.namespace)
-    : blamedLayers(failure).map(({failed}) => failed.map(({revision}) => revision)))
-  state.failures = [...Map.groupBy(all, causeOf).values()].map(same =>
+  const subjectOf = failure => JSON.stringify([failure.state, conclusionOf(failure),
+    concernedLayers(failure).map(layer => [layer.namespace, changesOf(layer).map(({revision}) => revision)])])
+  all.sort((a, b) => a.state.localeCompare(b.state)) // failed before paused
+  state.failures = [...Map.groupBy(all, subjectOf).values()].map(same =>
     ({...same[0], namespaces: same.flatMap(({layers}) => layers.map(({namespace}) => namespace))}))
-  state.failedInstances = Map.groupBy(reports, ({namespace}) => namespace)
+  state.rollouts = rollouts
+  state.instances = Map.groupBy(reports, ({namespace}) => namespace)
   emit('failures')
 })
 
 /** Returns the failures of the applications that use a namespace. */
 export const failuresIn = ns => state.failures.filter(({namespaces}) => namespaces.includes(ns))
 
-const asSentence = text => text.length > 160 ? text.slice(0, 160) + '…' : text + '.'
+/** Returns the leader's last rollback in a namespace, if that is at most an hour old. */
+export const lastRollbackIn = ns => state.rollouts.rollbacks.findLast(({namespace}) => namespace === ns)
+
+export const namespacesOf = failure => concernedLayers(failure).map(({namespace}) => namespace)
+
+/** Renders what the reader of a failure must know first. @param {Verdict} failure */
+export const failureConclusion = failure =>
+  [h('b', `Rollout ${failure.state} in ${namespacesOf(failure).join(', ')}.`), ' ', conclusionOf(failure)]
 
 /**
- * Returns the text and the buttons of a failure's notice.
- * @param {Failure} failure
+ * Builds the request that returns the keys of a failed change to their last good values. If they
+ * already have those, a later change failed too, so it restores every key that differs.
+ * @param {import('./verdict.js').Layer} layer
  */
-export function describeFailure(failure) {
-  const blamed = blamedLayers(failure), namespaces = (blamed.length ? blamed : failure.layers).map(l => l.namespace)
-  const describe = ns => ({revision, actor, keys}) => [
-    'Revision ', revisionLink(ns, revision), blamed.length > 1 && ' of ' + ns, actor && ' by ' + actor,
-    keys?.length > 0 && [' changed ', mono(keys.slice(0, 5).join(', '))],
-    keys?.length > 5 && ` and ${count(keys.length - 5, 'other key')}`, '. ',
-  ]
-  const text = [
-    h('b', `Rollout ${failure.state} in ${namespaces.join(', ')}. `),
-    blamed.map(({namespace, failed}) => failed.map(describe(namespace))),
-    `Reported by API key ${failure.actor}: ${asSentence(failure.reason)}`,
-    failure.kept && ` Not rolled back: ${failure.kept}.`,
-  ]
-  const restore = layer => {
-    const label = 'Restore the last good settings', full = `${label} of ${layer.namespace}`
-    return button(blamed.length > 1 ? full : label, () => emit('restore', layer),
-      {kind: 'small', 'aria-label': full, title: `As of revision ${layer.goodAt}`})
+export async function lastGoodRequest(layer) {
+  const from = `${layer.namespace}@${layer.goodAt}`, path = configPath(layer.namespace)
+  const suspects = new Set(changesOf(layer).flatMap(({keys}) => keys))
+  const differing = (await getAll(path, {diff: from})).map(({key}) => key)
+  const keys = differing.filter(key => suspects.has(key) && key !== recipientsKey)
+  return {method: 'PUT', path, query: {from, key: keys.length < differing.length ? keys : []}}
+}
+
+/** Returns why that request would not work, according to a dry run, or ''. */
+async function whyNotRestorable(layer) {
+  try {
+    const request = await lastGoodRequest(layer)
+    const {body} = await send({...request, query: {...request.query, 'dry-run': true}}, quiet)
+    const skipped = findNote(body, 'plaintext-skipped')?.keys
+    return skipped ? `${skipped.slice(0, 5).join(', ')} would revert to plaintext, so enter the old value as a secret`
+      : body.items.length ? '' : body.notes?.[0] ?? 'nothing differs from them'
+  } catch (error) {
+    if (![404, 409, 410, 413, 422].includes(error.status)) throw error
+    return error.detail
   }
-  const actions = [
-    blamed.filter(({namespace, goodAt}) => goodAt && canWrite(namespace)).map(restore),
-    linkButton('Details', viewHref('applications', namespaces[0]),
-      {kind: 'small', 'aria-label': 'Details of the applications in ' + namespaces[0]}),
-  ]
-  return {tone: failure.state === 'paused' ? 'warning' : 'danger', text, actions}
+}
+
+// Why a dry run of a restore has failed, by namespace@revision. It is '' if the restore works, and
+// null until that is known.
+const obstacles = new Map()
+on('changes', events => {
+  const changed = new Set(events.map(({namespace}) => namespace))
+  for (const ref of obstacles.keys()) if (changed.has(ref.split('@')[0])) obstacles.delete(ref)
+})
+
+/**
+ * Offers to restore a layer once a dry run has shown that this works. That reads the namespace, so
+ * call it only for what the user has opened.
+ */
+function restoreOffer(layer, namesNamespace) {
+  const {namespace, goodAt} = layer, ref = `${namespace}@${goodAt}`
+  if (!obstacles.has(ref)) {
+    obstacles.set(ref, null)
+    whyNotRestorable(layer).then(obstacle => {
+      if (obstacles.has(ref)) obstacles.set(ref, obstacle)
+      emit('failures')
+    }, () => obstacles.delete(ref)) // the next poll tries again
+  }
+  const label = 'Restore the last good settings', full = `${label} of ${namespace}`, obstacle = obstacles.get(ref)
+  if (obstacle === null) return null
+  if (obstacle) return h('p', `The last good settings of ${namespace} cannot be restored: ${obstacle}.`)
+  return button(namesNamespace ? full : label, () => emit('restore', layer),
+    {kind: 'small', 'aria-label': full, title: `As of revision ${goodAt}`})
+}
+
+/** Renders the changes and the reason of a failure, and a row of its actions. @param {Verdict} failure */
+export function failureDetails(failure, ...actions) {
+  const blamed = mayBlameChange(failure) ? blamedLayers(failure) : []
+  const offers = blamed.filter(({namespace, goodAt}) => goodAt && canWrite(namespace))
+    .map(layer => restoreOffer(layer, blamed.length > 1))
+  return [changeLines(failure), reasonLines(failure), h('div.row', offers, actions)]
 }

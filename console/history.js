@@ -5,12 +5,13 @@ import {timeline} from './timeline.js'
 import {eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff} from './changes.js'
 import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
+import {stateBadge} from './verdict.js'
 import {loadNames, settingName} from './secrets.js'
 import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
 import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
 import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
 import {state, on, canRead, canWrite, href, refOf} from './state.js'
-import {isProduction, isReencryption, sharingRuleOf} from './services.js'
+import {isProduction, isReencryption, sharingRuleOf, namesNamespace, rollbackComment} from './services.js'
 import {ago, count, linkify, number} from './format.js'
 import {h, fill, renderList} from './dom.js'
 
@@ -132,7 +133,9 @@ async function isWhollyUndone({namespace, revision, undoneIn}) {
 const loadEvents = (ns, revision) => getAll('/audit/' + ns, {since: revision - 1, until: revision})
 
 const reencrypts = event => isConfigEvent(event) && isReencryption(event.oldValue, event.newValue)
-const onlyShares = event => reencrypts(event) || changesRecipients(event)
+// share and unshare also edit a name, and always have a comment.
+const onlyShares = event => reencrypts(event) || changesRecipients(event) ||
+  isConfigEvent(event) && event.namespace === namesNamespace && !!event.comment
 
 /**
  * Groups changes into rows. Consecutive ones with one actor and comment share a row if they only
@@ -152,7 +155,8 @@ async function foldReencryptions(changes, cache) {
     runs.at(-1).changes.push(change)
     runs.at(-1).events.push(...events[i])
   }
-  return runs.flatMap(run => run.changes.length > 1 && run.events.some(reencrypts) ? run
+  const isOneCommand = ({changes, events}) => changes.length > 1 && (changes[0].comment || events.some(reencrypts))
+  return runs.flatMap(run => isOneCommand(run) ? run
     : run.changes.map(change => ({changes: [change], events: change.events})))
 }
 
@@ -277,10 +281,11 @@ function eventRow(event, nameOf) {
     eventDiff(event, nameOf))
 }
 
-/** Renders a run of re-encryptions as one row. open holds the first revisions of expanded rows. */
+/** Renders a run of sharing changes as one row. open holds the first revisions of expanded rows. */
 function foldItem({changes, events}, renderChange, nameOf, open) {
   const [{actor, comment, timestamp, revision: last}] = changes, first = changes.at(-1).revision
-  const secrets = events.filter(reencrypts), namespaces = new Set(secrets.map(({namespace}) => namespace))
+  const secrets = events.filter(reencrypts)
+  const namespaces = events => count(new Set(events.map(({namespace}) => namespace)).size, 'namespace')
   const lists = events.filter(changesRecipients).map(event => recipientChanges(event, nameOf))
   const details = h('div.folded')
   const draw = () => {
@@ -295,7 +300,8 @@ function foldItem({changes, events}, renderChange, nameOf, open) {
   return h('article.change.fold', h('span.revision', '@' + last),
     h('div.change-body',
       h('p.change-summary', h('b', actor), comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
-      h('p', `Re-encrypted ${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')} (unverified)`,
+      h('p', secrets.length ? `Re-encrypted ${count(secrets.length, 'secret')} in ${namespaces(secrets)} (unverified)`
+        : `Changed recipients in ${namespaces(events)}`,
         lists.length > 0 && [': ', recipientsDiff(lists)]),
       expand),
     details)
@@ -323,17 +329,19 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   })
 
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
-  const canUndo = !undoneIn && !revert && !addsRule && canWrite(namespace) &&
+  const isRollback = comment.startsWith(rollbackComment) // to undo it would store the bad values again
+  const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canWrite(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
   link.toggleAttribute('data-row', !canUndo) // where the keyboard stops in this row
   return h('article.change', {id: 'change-' + revision},
     link,
     h('div.change-body',
-      h('p.change-summary', h('b', actor),
+      h('p.change-summary', h('b', actor), isRollback && stateBadge('rolled-back'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
-        comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
+        comment && h('span', linkify(isRollback ? comment.slice(rollbackComment.length) : comment)),
+        h('span.muted', ago(timestamp))),
       expand, details, revert && revertNotice(revert, change)),
     undoneIn ? badge(['Undone in ', revisionLink(namespace, undoneIn)])
       : canUndo && button('Undo', () => undo(change),

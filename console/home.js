@@ -1,11 +1,14 @@
 // The list of services.
 
-import {followLink, failureBadge} from './tables.js'
+import {followLink} from './tables.js'
+import {pollFailures, lastRollbackIn, namespacesOf} from './failures.js'
+import {stateBadge} from './verdict.js'
+import {layerOf, restarts} from './programs.js'
 import {watchSecrets, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
-import {button, linkButton, codeBlock, emptyState, filterField, icon, matcher, pagedTable,
+import {button, linkButton, badge, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
-import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
+import {state, on, isAdmin, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -46,22 +49,37 @@ export async function homeView(route, signal) {
     else if (list.parentNode !== body) fill(body, list)
   }
   on('namespaces failures', draw, signal)
+  on('route', pollFailures, signal) // other pages poll only the instances that have failed
   draw()
   return {title: '', content: [header, body]}
 }
 
-const signatureOf = service =>
-  JSON.stringify([service, service.members.map(({path}) => state.failedInstances.get(path)?.length)])
+/** Returns how many instances of a namespace are running and have failed, and the states of its rollouts. */
+function activityIn(ns) {
+  const instances = state.instances.get(ns) ?? [], failed = instances.filter(({state}) => state === 'failed').length
+  const concerns = group => group.state !== 'complete' && namespacesOf(group).includes(ns)
+  const states = new Set(state.rollouts.items.filter(concerns).map(({state}) => state))
+  if (state.rollouts.lockedOut.some(group => layerOf(group, ns))) states.add('locked-out')
+  if (lastRollbackIn(ns)) states.add('rolled-back')
+  return {running: instances.filter(restarts).length - failed, failed, states: [...states]}
+}
+
+const signatureOf = service => JSON.stringify([service, service.members.map(({path}) => activityIn(path))])
 
 function chip(namespace) {
   const {path, environment} = namespace, keys = settingCount(namespace), size = count(keys, 'setting')
   const link = h('a.chip', {href: href(path), class: isProduction(path) && 'production'},
     environment ? [environment, ' ', h('span.tally', number(keys))] : size)
   link.ariaLabel = `${path} ${size}`
-  const failed = failureBadge(path)
-  if (!failed) return link
-  return h('span.failing', link,
-    h('a', {href: viewHref('applications', path), 'aria-label': `${failed.textContent} in ${path}`}, failed))
+  const {running, failed, states} = activityIn(path)
+  const marks = [
+    running > 0 && h('span.running', h('i.dot.success'), `${number(running)} running`),
+    failed > 0 && badge(`${number(failed)} failed`, 'danger'), ...states.map(stateBadge),
+  ].filter(Boolean)
+  if (!marks.length) return link
+  const label = `${marks.map(({textContent}) => textContent).join(' ')} in ${path}`
+  return h('span.activity', link,
+    h('a', {href: viewHref('applications', path), 'aria-label': label}, marks.map(mark => [' ', mark])))
 }
 
 const row = (name, link, description, members) => h('tr', {onclick: followLink},
@@ -84,14 +102,24 @@ function welcome() {
   }
   const ns = canWrite('shop-dev') ? 'shop-dev' : state.me.namespaces[0].replace('*', 'dev')
   const step = (title, ...content) => h('li', h('h3', title), content)
+  const text = h('textarea.file', {
+    required: true, placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false', autocapitalize: 'off',
+  })
+  const onsubmit = event => {
+    event.preventDefault()
+    setDraft('', '', {...drafts.get('/'), value: text.value, target: ns, isSecret: true})
+    go(viewHref('import', ''))
+  }
   return h('div.card.welcome',
     emptyState('grid', 'No settings yet',
-      h('p', 'Settings are grouped into namespaces, one for each application and environment. Name them like ',
-        mono('shop-dev'), ' and ', mono('shop-production'), ', and they appear side by side as one service.'),
-      button('Add the first setting', () => newSetting(ns), {kind: 'primary'})),
+      h('p', 'Start with the ', mono('.env'), ' file of an application. Next you choose a namespace, such as ',
+        mono('shop-dev'), ', and the secrets to encrypt. Nothing is saved until you have reviewed it.')),
+    h('form.stack', {onsubmit}, field('Paste a .env file', text),
+      h('div.row', button('Import settings', null, {kind: 'primary', type: 'submit'}),
+        linkButton('Choose a file', viewHref('import', '')), button('Add one setting', () => newSetting(ns)))),
     h('ol',
-      step('Or add one from a shell', codeBlock(`confman set ${ns} GREETING=hello`)),
-      step('Or with the HTTP API',
+      step('Or import it from a shell', codeBlock(`confman import ${ns} .env`)),
+      step('Or add a setting with the HTTP API',
         codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
       step('Then start your application with its settings', codeBlock(runCommand(ns), 'run command'))))
 }

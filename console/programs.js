@@ -13,12 +13,12 @@ async function loadPrograms(ns) {
 }
 
 /**
- * Returns the leader's verdicts on the groups of -rolling instances (items), and the groups whose
- * API key has lost its access (lockedOut). An older node has none.
+ * Returns the leader's verdicts on the groups of -rolling instances (items), the groups whose
+ * API key has lost its access (lockedOut), and its recent rollbacks. An older node has none.
  */
 export async function loadRollouts(query) {
   const response = await send({path: '/rollouts', query}, quiet).catch(ifMissing(null))
-  return {known: true, items: [], lockedOut: [], ...response?.body}
+  return {known: true, items: [], lockedOut: [], rollbacks: [], ...response?.body}
 }
 
 export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.startsWith(group.idPrefix)
@@ -40,7 +40,14 @@ export async function loadInstances(ns, revision) {
   return {...list, items, groups, lockedOut, known, replacedIn, others: outside(groups, items)}
 }
 
-const restarts = ({state}) => state !== 'next-start' // jobs and shells do not
+export const restarts = ({state}) => state !== 'next-start' // jobs and shells do not
+
+/** Adds the process ID to each name that several instances have, and if that is not enough, their own ID. */
+export function withDistinctNames(programs) {
+  const qualify = (programs, suffixOf) => [...Map.groupBy(programs, ({name}) => name).values()].flatMap(same =>
+    same.length === 1 ? same : same.map(program => ({...program, name: program.name + suffixOf(program)})))
+  return qualify(qualify(programs, ({pid}) => pid ? `[${pid}]` : ''), ({id}) => ` (${id.slice(-6)})`)
+}
 
 /** Lists instances by name. Those on one host share a name. */
 export function listNames(programs) {
@@ -59,9 +66,6 @@ export function describeImpact({items, unreadNodes = null}) {
   ].filter(Boolean).join(' ')
 }
 
-/** Reports whether the leader rolls back a change to ns that a group rejects. */
-export const isRolledBackByLeader = (group, ns) => layerOf(group, ns).rollsBack
-
 /** Reports whether some instances take part in a rollout, but cannot have it rolled back. */
 export const lacksRollback = ({groups, others}, ns) =>
-  others.some(isAwaited) || groups.some(group => !isRolledBackByLeader(group, ns))
+  others.some(isAwaited) || groups.some(group => !layerOf(group, ns).rollsBack)

@@ -1,11 +1,12 @@
 // Follows the rollout of a change that this tab saved, and rolls it back if the user asked for that.
 
-import {pollFailures} from './failures.js'
+import {pollFailures, failuresIn} from './failures.js'
 import {loadInstances, listNames, layerOf, isMemberOf, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
 import {quiet, configPath, send} from './api.js'
 import {revisionLink, toast, lastingToast, toastDuration} from './components.js'
 import {state} from './state.js'
+import {rollbackComment} from './services.js'
 import {count} from './format.js'
 import {$, fill, sleep} from './dom.js'
 
@@ -93,7 +94,7 @@ function assess({ns, revision, before}, now) {
  */
 async function rollBack({ns, revision, rows}, {reason, goodAt}) {
   const put = (query, headers) => send({method: 'PUT', path: configPath(ns), query, headers}, quiet)
-  const comment = `Rolled back: ${reason}`.slice(0, 500)
+  const comment = (rollbackComment + reason).slice(0, 500)
   if (rows.every(({from}) => !(from?.revision > goodAt))) return (await put({undo: revision, comment})).body
 
   // The change replaced values that had not passed either, so an undo would restore those.
@@ -111,18 +112,32 @@ async function rollBack({ns, revision, rows}, {reason, goodAt}) {
   }
 }
 
-/** Rolls a failed change back if that is due, and describes what became of it. @param {SavedChange} change */
+const rolledBack = (ns, revision) => ['It was rolled back in ', revisionLink(ns, revision), '.']
+
+/** Rolls a failed change back, and describes what became of it. @param {SavedChange} change */
 async function settle(change, failure) {
-  const rolledBack = revision => ['It was rolled back in ', revisionLink(change.ns, revision), '.']
-  if (failure.rolledBackIn) return rolledBack(failure.rolledBackIn)
-  if (!change.isGuarded || !failure.goodAt) return 'It was not rolled back.'
   try {
     const {revision, changed, left = [], notes = []} = await rollBack(change, failure)
     const skipped = left.length > 0 && ` Modified since, and left alone: ${left.join(', ')}.`
-    return changed && revision ? [rolledBack(revision), skipped]
+    return changed && revision ? [rolledBack(change.ns, revision), skipped]
       : `Nothing was rolled back: ${notes.join('; ') || 'its settings have been modified since'}.`
   } catch ({detail}) {
     return `It could not be rolled back: ${detail}.`
+  }
+}
+
+/**
+ * Tells the author that a change has failed, unless the page says so. outcome is what this tab has
+ * done about it, if anything.
+ */
+async function announce({ns, revision}, {reason, rolledBackIn}, outcome) {
+  await pollFailures()
+  const subject = ['Revision ', revisionLink(ns, revision), ` of ${ns} failed`]
+  const line = $('rollback'), showsRollback = state.route.ns === ns && line?.checkVisibility({visibilityProperty: true})
+  if (rolledBackIn) {
+    if (!showsRollback) lastingToast(subject, '. ', rolledBack(ns, rolledBackIn))
+  } else if (outcome || !failuresIn(ns).length) {
+    lastingToast(subject, `, ${reason}. `, outcome || 'It was not rolled back.')
   }
 }
 
@@ -161,11 +176,10 @@ export async function trackRollout(change) {
     wasGone = gone.length
     const mayReturn = gone.length > 0 && Date.now() - graceStart < gracePeriod
     if (failure && !(failure.mayRecover && (mayReturn || isInProgress))) {
-      const outcome = await settle(change, failure)
+      const outcome = !failure.rolledBackIn && change.isGuarded && failure.goodAt && await settle(change, failure)
       stopGuarding()
       if (newest === revision) fill($('toast'))
-      lastingToast('Revision ', revisionLink(ns, revision), ` of ${ns} failed, ${failure.reason}. `, outcome)
-      return pollFailures()
+      return announce(change, failure, outcome)
     }
     report(gone.length && !mayReturn ? `${progress}. Gone: ${listNames(gone)}` : progress)
     if (isInProgress || mayReturn) continue

@@ -1,8 +1,9 @@
 // Every write is reviewed in a dialog before it is sent.
 
 import {trackRollout} from './progress.js'
-import {pollFailures, failuresIn, describeFailure} from './failures.js'
-import {loadInstances, describeImpact, isRolledBackByLeader, lacksRollback} from './programs.js'
+import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
+import {changeLines, changesOf, describeProgress, toneOf} from './verdict.js'
+import {loadInstances, describeImpact, lacksRollback} from './programs.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, settingName, lastRuleHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
@@ -27,6 +28,7 @@ import {$, h, fill, patch, sleep} from './dom.js'
  * @property {any} [notes]             content above the diff
  * @property {any} [refusal]           explains why the change cannot be saved here
  * @property {string} [verb]           the label of the Save button
+ * @property {string} [confirmation]   what the toast says, unless the write has a revision in ns
  * @property {boolean} [isDestructive]
  * @property {boolean} [isWide]        by default, if there are rows
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
@@ -58,12 +60,27 @@ function diffRows(ns, rows) {
   return rest.length ? [...shown, more] : shown
 }
 
+const encryptsPlaintext = ({from, to}) => from && to && !isSealed(from.value) && (to.isSummary || isSealed(to.value))
+
+/** Renders what a dry run has said about a rollback by the leader. */
+function describeForecasts(forecasts) {
+  return [...Map.groupBy(forecasts, ({reason}) => reason)].map(([reason, same]) => {
+    const commands = [...new Set(same.map(({command}) => command))].join(' or ')
+    return same[0].rollsBack ? h('p.hint', `This change is rolled back automatically if ${commands} fails.`)
+      : h('p.hint.warning', `The leader will not roll this change back if ${commands} fails, because ${reason}.`)
+  })
+}
+
+const describeOpenRollout = group => callout('info',
+  h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
+  changeLines(group))
+
 /**
  * Creates the part of a review that describes what happens to running applications. finish returns
  * what trackRollout needs to know from before the save.
  * @param {Plan} plan
  */
-function rolloutSection({ns, rows = [], isRecovery}, input) {
+function rolloutSection({ns, rows = [], request, isRecovery}, input) {
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const guard = h('input', {
     type: 'checkbox', checked: input.isGuarded ?? true, onchange() { input.isGuarded = guard.checked },
@@ -73,19 +90,28 @@ function rolloutSection({ns, rows = [], isRecovery}, input) {
       ' and an API key with the role app need no tab.'))
   const none = {items: [], groups: [], others: []}
   const loaded = rows.length ? loadInstances(ns).catch(() => none) : Promise.resolve(none)
-  let before = none
+  let before = none, forecasts = []
 
   function draw() {
     const standing = rows.length ? failuresIn(ns) : []
-    patch(failures, !isRecovery && standing.map(describeFailure).map(({tone, text, actions}) =>
-      callout(tone, h('p', text), h('div.row', actions))))
-    const automatic = before.groups.filter(group => isRolledBackByLeader(group, ns)).map(({command}) => command)
-    patch(impact, h('p.hint', describeImpact(before)), automatic.length > 0 && !isRecovery &&
-      h('p.hint', `This change is rolled back automatically if ${[...new Set(automatic)].join(' or ')} fails.`))
+    const isOpen = group => group.state === 'in-progress' && group.layers.some(layer => changesOf(layer).length)
+    patch(failures, !isRecovery && [
+      standing.map(failure =>
+        callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
+      before.groups.filter(isOpen).map(describeOpenRollout),
+    ])
+    patch(impact, h('p.hint', describeImpact(before)), describeForecasts(forecasts))
     // While a failure stands, another one would say nothing about this change.
-    offer.hidden = standing.length > 0 || !!isRecovery || !lacksRollback(before, ns)
+    offer.hidden = standing.length > 0 || !!isRecovery || rows.some(encryptsPlaintext) || !lacksRollback(before, ns)
   }
-  loaded.then(result => { before = result; draw() })
+  loaded.then(async result => {
+    before = result
+    draw()
+    if (!before.groups.length || isRecovery) return
+    const response = await send({...request, query: {...request.query, 'dry-run': true}}, quiet).catch(() => null)
+    forecasts = response?.body.rollouts ?? [] // without an answer, the review promises nothing
+    draw()
+  })
   draw()
   if (rows.length) pollFailures()
   return {
@@ -116,7 +142,6 @@ export function review(plan) {
   const rollout = rolloutSection(plan, input)
 
   const exposed = rows.find(exposesSecret)
-  const encryptsPlaintext = rows.some(({from, to}) => from && to?.isSummary && !isSealed(from.value))
   let isSaving = false
   const update = () => {
     save.disabled = isSaving || !!exposed || !!plan.refusal || state.health.status === 'not-ready'
@@ -136,7 +161,7 @@ export function review(plan) {
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
       plan.refusal,
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
-      encryptsPlaintext &&
+      rows.some(encryptsPlaintext) &&
         callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
       rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
         diffRows(ns, rows.toSorted(recipientsLast))),
@@ -177,7 +202,7 @@ export function review(plan) {
     plan.onCommit?.()
     await catchUp(revision ?? 0)
     if (isOpen()) closeDialog()
-    toast(revision && ns ? ['Saved as ', revisionLink(ns, revision)] : 'Saved')
+    toast(revision && ns ? ['Saved as ', revisionLink(ns, revision)] : plan.confirmation ?? 'Saved')
     if (revision && ns) rollout.finish().then(known => trackRollout({ns, revision, rows, ...known}))
     await plan.onSaved?.(body, sent)
   }
@@ -273,7 +298,8 @@ async function previewBatch(ns, planned) {
   const lastRule = findNote(body, 'last-rule-removed')
   const aboutAccess = ['access-gained', 'access-lost', 'unlabelled'].map(code => findNote(body, code))
   const moot = [lastRule, ...isCopy ? aboutAccess : []] // a copy leaves secrets to the CLI
-  const warnings = notesOf(body).filter(note => !moot.some(other => other?.text === note))
+  const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
+  const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
   const notes = [
     warnings.map(serverWarning),
     await explainSkipped(ns, body.left ?? []),

@@ -2,12 +2,13 @@
 
 import {readersList} from './readers.js'
 import {review} from './review.js'
+import {listNames, withDistinctNames} from './programs.js'
 import {sharingRulesIn} from './secrets.js'
 import {getAll, getEntries, getList} from './api.js'
 import {callout, codeBlock, openDialog, submitButton} from './components.js'
 import {viewHref} from './state.js'
 import {namesNamespace} from './services.js'
-import {mono, shellWord} from './format.js'
+import {count, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /** Returns those of some API keys that a principal created or changed, and so may have kept. */
@@ -23,9 +24,26 @@ async function issuedBy(principal, keys) {
   return issued
 }
 
+/** Renders the steps for the instances of a principal, which a revocation may cut off. */
+async function instanceSteps(principal) {
+  const {items, unreadNodes} = await getList('/programs', {limit: 10000, stale: true})
+  const reports = items.filter(({actor}) => actor === principal) // one for each layer
+  const instances = withDistinctNames([...new Map(reports.map(report => [report.id, report])).values()])
+  const link = (ns, i) => [i > 0 && ', ', h('a', {href: viewHref('applications', ns)}, ns)]
+  return [
+    instances.length > 0 && h('li',
+      h('p', `${count(instances.length, 'instance runs', 'instances run')} as ${principal}: `,
+        mono(listNames(instances)),
+        '. Those that use this API key keep their old settings. Restart them with another.'),
+      h('p.hint', 'Applications of ', [...new Set(reports.map(({namespace}) => namespace))].sort().map(link))),
+    unreadNodes && h('li', h('p', `Check the instances on ${unreadNodes.join(', ')}, which could not be listed.`)),
+  ]
+}
+
 /** Returns the steps that remain once an API key is revoked. others are all the other API keys. */
 async function remainingSteps({name, principal}, others) {
-  const [book, issued] = await Promise.all([getEntries(namesNamespace), issuedBy(principal, others)])
+  const [book, issued, instances] =
+    await Promise.all([getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal)])
   const rules = sharingRulesIn(book), own = others.filter(key => key.principal === principal && !key.through)
   const names = keys => mono(keys.map(key => key.name).join(', '))
   const isHolder = recipient => [name, principal].some(other => other.toLowerCase() === recipient.toLowerCase())
@@ -39,6 +57,7 @@ async function remainingSteps({name, principal}, others) {
   }
   const rotatable = issued.filter(({issuer}) => !issuer)
   return [
+    ...instances,
     ...[...recipients].map(unshare),
     recipients.size > 0 &&
       h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),
@@ -61,10 +80,11 @@ export function revoke(key, all) {
     ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
   const isDone = remainingSteps(key, all.filter(other => other !== key)).then(steps => {
     fill(checklist, steps.length ? h('ol.checklist', steps)
-      : h('p.muted', `Nothing: ${principal} has no sharing rule under that name, and no other API key.`))
+      : h('p.muted',
+        `Nothing: ${principal} has no running instance, no sharing rule under that name, and no other API key.`))
     return !steps.length
   }, ({detail}) => {
-    fill(checklist, callout('warning', `Could not list the sharing rules and API keys of ${principal}: ${detail}.`))
+    fill(checklist, callout('warning', `Could not list what remains for ${principal}: ${detail}.`))
     return false
   })
   const remaining = h('section', h('h3', 'What remains to be done'), checklist)
@@ -77,7 +97,7 @@ export function revoke(key, all) {
       remaining,
       h('section', h('h3', 'What it has read'), reads),
     ],
-    request: {method: 'DELETE', path: '/keys/' + name},
+    request: {method: 'DELETE', path: '/keys/' + name}, confirmation: 'Revoked API key ' + name,
     async onSaved() {
       if (await isDone) return
       const title = ['Revoked API key ', mono(name)]

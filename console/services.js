@@ -55,6 +55,9 @@ export function isReencryption(before, after) {
 /** Reports whether an audit event may have changed who can decrypt the secrets of ns, or their names. */
 export const affectsRecipients = (ns, {namespace}) => namespace === namesNamespace || namespace === ns
 
+/** Starts the comment of a rollback, whoever has made it. */
+export const rollbackComment = 'Rolled back: '
+
 /** Counts the settings of a listed namespace, without its recipients. */
 export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys
 

@@ -2,10 +2,11 @@
 
 import {originOf} from './signin.js'
 import {assess, quorum, isReachable} from './cluster.js'
-import {describeFailure} from './failures.js'
-import {button, icon} from './components.js'
+import {failureConclusion, failureDetails, namespacesOf} from './failures.js'
+import {toneOf} from './verdict.js'
+import {button, linkButton, icon} from './components.js'
 import {state, on, deviceStorage, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
-import {duration} from './format.js'
+import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
@@ -32,10 +33,11 @@ const notice = (tone, text, ...actions) =>
   h('div.notice', {class: tone, role: tone === 'danger' && 'alert'}, h('p.grow', text), h('div.row', actions))
 
 function drawNotices() {
+  showsDetails &&= state.failures.length > 0
   const asksToStay = state.me.role && deviceStorage instanceof Storage && !deviceStorage.stays
-  patch($('notices'), state.health.status === 'not-ready' && outageNotice(),
-    state.failures.length > 0 && h('div', {id: 'failures'}, state.failures.map(failureNotice)),
-    asksToStay && stayNotice())
+  // One at a time, so that they leave room for the page.
+  patch($('notices'), state.health.status === 'not-ready' ? outageNotice()
+    : state.failures.length ? failureNotice(state.failures) : asksToStay && stayNotice())
 }
 
 /** Asks once whether to store the API key on this device. */
@@ -64,9 +66,31 @@ function outageNotice() {
   return notice('danger', [title, `${cause} ${age} Saving is disabled until this is resolved.`], alternatives.map(link))
 }
 
-function failureNotice(failure) {
-  const {tone, text, actions} = describeFailure(failure)
-  return notice(tone, text, actions)
+let showsDetails = false
+
+function showDetails(isShown) {
+  showsDetails = isShown
+  drawNotices()
+}
+
+/** Renders one notice for all failed and paused rollouts. */
+function failureNotice(failures) {
+  const byState = Map.groupBy(failures, ({state}) => state), isSingle = failures.length === 1
+  const tone = toneOf(byState.has('failed') ? 'failed' : 'paused')
+  const tallies = [...byState].map(([state, {length}]) => `${length} ${state}`).sort().join(', ')
+  const conclusion = isSingle ? failureConclusion(failures[0])
+    : [h('b', `${count(failures.length, 'rollout')} have stopped:`), ` ${tallies}.`]
+  const details = failure => {
+    const [ns] = namespacesOf(failure)
+    const link = linkButton('Applications', viewHref('applications', ns),
+      {kind: 'small', 'aria-label': 'Applications of ' + ns})
+    return h('div.failure', {class: toneOf(failure.state)}, !isSingle && h('p', failureConclusion(failure)),
+      failureDetails(failure, link))
+  }
+  return h('div', {id: 'failures', class: tone},
+    notice(tone, conclusion, button('Details', () => showDetails(!showsDetails),
+      {kind: 'small', icon: 'chevron', 'aria-expanded': String(showsDetails)})),
+    showsDetails && h('div.notice-details', failures.map(details)))
 }
 
 let beforeSearch = href() // where Escape returns to
@@ -94,6 +118,7 @@ export function startShell() {
   $('find').before(icon('search'))
   on('route status', () => { drawNavigation(); drawNotices() })
   on('failures', drawNotices)
+  on('route', () => showDetails(false))
   on('restore', restoreLastGood)
   on('route', () => {
     const {view, args} = state.route

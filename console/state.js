@@ -52,7 +52,8 @@ export const state = {
   cluster: {nodes: []}, // GET /cluster
   reverts: [], // temporary changes that have not reverted yet
   failures: [], // the failed and paused rollouts; see failures.js
-  failedInstances: new Map(), // by namespace
+  rollouts: {items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
+  instances: new Map(), // their reports by namespace; except on the home page, only failed ones
   guardedChanges: 0, // how many this tab will roll back if they fail
   namespaces: new Map(), // by name
   /** @type {Route} */
@@ -64,7 +65,7 @@ export const state = {
 //   reset         events may have been missed, so everything must be reloaded
 //   namespaces    state.namespaces has changed
 //   reverts       state.reverts has changed
-//   failures      state.failures and state.failedInstances have been updated
+//   failures      state.failures, state.rollouts and state.instances have been updated
 //   restore       the user wants the last good settings back; the listener receives the layer
 //   status        the health of the cluster has been updated
 //   drafts        a draft has changed

@@ -1,11 +1,13 @@
 // Parts that the namespace table, the matrix and the history page share.
 
 import {exportMenu} from './export.js'
+import {lastRollbackIn} from './failures.js'
+import {describeRollback} from './verdict.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
 import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
 import {breakable, markInvisible, mono} from './format.js'
-import {h, lazy} from './dom.js'
+import {h, patch, lazy} from './dom.js'
 
 const {newSetting, deleteNamespace} = lazy('./actions.js')
 
@@ -20,10 +22,16 @@ export function valuePreview({value, isSecret = false}) {
 
 export const unsavedBadge = () => badge('Unsaved', 'info')
 
-/** Marks a namespace in which instances have failed. */
-export function failureBadge(ns) {
-  const failed = state.failedInstances.get(ns)?.length
-  return failed && badge(`${failed} failed`, 'danger')
+/** Creates the line that mentions the leader's last rollback in a namespace, for as long as it is recent. */
+export function rollbackLine(ns, signal) {
+  const element = h('div', {id: 'rollback', role: 'status'})
+  const draw = () => {
+    const last = lastRollbackIn(ns)
+    patch(element, last && h('div.callout.warning.row', icon('undo'), h('p.grow', describeRollback(last))))
+  }
+  on('failures', draw, signal)
+  draw()
+  return element
 }
 
 /** Makes a whole cell or row behave like the link inside it. */
@@ -79,7 +87,10 @@ export function namespaceHeader(route) {
     pageHeader({
       crumbs: [['Settings', href()], ...environments ? [[service, viewHref('service', service)]] : []],
       title: ns,
-      badges: [productionBadge(ns), record?.rulesFor && badge('Validation rules for ' + record.rulesFor.join(', '))],
+      badges: [
+        productionBadge(ns), record?.rulesFor && badge('Validation rules for ' + record.rulesFor.join(', ')),
+        !canWrite(ns) && badge([icon('lock'), 'Read-only']),
+      ],
       description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner]
         .filter(Boolean).join(' · '),
       actions: [

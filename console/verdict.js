@@ -1,0 +1,112 @@
+// Puts the leader's verdict on a group into words and a progress bar. It decides nothing.
+
+import {badge, revisionLink} from './components.js'
+import {ago, count, mono, number} from './format.js'
+import {h} from './dom.js'
+
+/**
+ * @typedef {{revision: number, actor: string, keys: string[]}} Change
+ *
+ * @typedef {object} Layer
+ * @property {string} namespace
+ * @property {number} goodAt       the revision of its last good settings, or 0
+ * @property {Change[]} [changes]  that are being rolled out
+ * @property {Change[]} [failed]   that failed first
+ * @property {string} [detail]     why its settings were invalid
+ *
+ * @typedef {object} Verdict  A group in GET /rollouts, or the equivalent for other applications.
+ * @property {string} state
+ * @property {string} actor     of the instances
+ * @property {string} command
+ * @property {Layer[]} layers   those that the user can read
+ * @property {string} [cause]   the code for reason
+ * @property {string} [reason]  if paused or failed
+ * @property {string} [kept]    why the leader did not roll the change back
+ * @property {number} [size]
+ * @property {{id: string, name: string, state: string}[]} [members]  the first ones
+ * @property {Record<string, number>} [tally]  of all members, by state
+ */
+
+const states = {
+  failed: ['Rollout failed', 'danger'], paused: ['Paused', 'warning'], 'locked-out': ['Locked out', 'warning'],
+  'in-progress': ['Rolling out', 'info'], 'rolled-back': ['Rolled back', 'warning'],
+  complete: ['Up to date', 'success'],
+}
+export const toneOf = state => states[state]?.[1]
+export const stateBadge = state => badge(states[state]?.[0] ?? state, toneOf(state))
+
+/** The tone of each state of a member, in the order of the progress bar. */
+export const memberTones = {passed: 'success', trying: 'info', failed: 'danger', waiting: ''}
+
+export const isStopped = ({state}) => ['failed', 'paused'].includes(state)
+
+// What each cause means for the reader, and whether the change may be at fault.
+/** @type {Record<string, [string, boolean]>} */
+const causes = {
+  rejected: ['The change was not rolled back. Fix or undo it.', true],
+  'all-lost': ['The change may have stopped every instance.', true],
+  'instance-failed': ['One instance fails with settings that the others run.', true],
+  lost: ['An instance was lost. Start or restart one to continue.', true],
+  'unrelated-failure': ['The change is not the cause. The rollout resumes once the instance recovers.', false],
+  'slow-start': ['The change is not the cause. An instance needs a longer -healthy.', false],
+  'not-tried': ['An instance could not try the change.', false],
+  'none-healthy': ['No instance passes its probe.', true],
+  stalled: ['An instance is holding it up.', true],
+  'cannot-store': ['The change is not the cause. The leader cannot write.', false],
+}
+
+/** @type {(verdict: Verdict) => [string, boolean]} */
+const meaningOf = ({cause, kept, size}) => cause === 'rejected' && !kept && size > 0
+  ? ['The change is being rolled back.', false] : causes[cause] ?? ['An instance needs attention.', true]
+
+export const conclusionOf = verdict => meaningOf(verdict)[0]
+export const mayBlameChange = verdict => meaningOf(verdict)[1]
+
+/** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
+export const changesOf = ({failed, changes}) => failed ?? changes ?? []
+
+/** Returns the layers that have changed, or all if the user can read none of those. @param {Verdict} verdict */
+export function concernedLayers({layers}) {
+  const changed = layers.filter(layer => changesOf(layer).length)
+  return changed.length ? changed : layers
+}
+
+/** Renders a line for each change of a verdict. @param {Verdict} verdict */
+export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys}) =>
+  h('p', 'Revision ', revisionLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
+    ' by ', h('b', actor), ' changed ', mono(keys.slice(0, 5).join(', ')),
+    keys.length > 5 && ` and ${count(keys.length - 5, 'other key')}`, '.')))
+
+/** Renders why a rollout has stopped. @param {Verdict} verdict */
+export function reasonLines({actor, cause, reason, kept, layers}) {
+  const details = cause === 'rejected' ? layers.map(({detail}) => detail).filter(d => d && !reason.includes(d)) : []
+  return [
+    h('p', `Reported by API key ${actor}: ${[reason, ...details].join(': ')}.`),
+    cause === 'rejected' && kept && h('p', `The leader kept it, because ${kept}.`),
+  ]
+}
+
+/** Describes how far a rollout has got. @param {Verdict} verdict */
+export const describeProgress = ({size, tally: {passed = 0} = {}}) =>
+  `${number(passed)} of ${count(size, 'instance')} ${passed === 1 ? 'has' : 'have'} passed`
+
+/** Renders a segment for each member, or for each state if the list is incomplete. @param {Verdict} verdict */
+export function progressBar({members = [], tally = {}, size}) {
+  const present = Object.keys(memberTones).filter(state => tally[state])
+  const segment = (state, title, share = 1) => {
+    const element = h('i', {class: `${state} ${memberTones[state]}`, title})
+    element.style.flexGrow = String(share)
+    return element
+  }
+  const label = state => `${number(tally[state])} ${state}`
+  const segments = state => members.length < size ? segment(state, label(state), tally[state])
+    : members.filter(member => member.state === state).map(({name}) => segment(state, `${name}: ${state}`))
+  return present.length > 0 && h('div.progress',
+    h('div.segments', {role: 'img', 'aria-label': present.map(label).join(', ')}, present.map(segments)),
+    h('p.legend', {'aria-hidden': 'true'}, present.map(state => h('span', segment(state, null, 0), label(state)))))
+}
+
+/** Renders one of the leader's rollbacks as a sentence. */
+export const describeRollback = ({namespace, revision, time, reason}) => [
+  h('b', 'A change was rolled back'), ' in ', revisionLink(namespace, revision), ' ', ago(time), `, because ${reason}.`,
+]

@@ -1,0 +1,127 @@
+//go:build integration
+
+// Browser tests of how the web UI shows the rollouts of real -rolling instances.
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestConsoleShowsRollout follows a good and a bad change in a tab that has saved neither.
+func TestConsoleShowsRollout(t *testing.T) {
+	t.Parallel()
+	b, c, ns := openBrowser(t), startCluster(t, 1), "shop-production" // isolated, because every page shows a failure
+	n := c.nodes[0]
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, n.addKey(t, "shop", "app", ns), n)
+	// An instance stays on trial until the test lets it exit.
+	const child = `trap 'until [ ! -e "$GATE" ]; do sleep 0.1; done; kill $!; exit' TERM; [ "$LEVEL" = bad ] && exit 3; sleep 600 & wait`
+	gate := filepath.Join(s.dir, "gate")
+	s.env = append(s.env, "GATE="+gate)
+	for range 3 {
+		s.startService("-rolling", "-healthy", "1s", "-kill", "1h", ns, "--", "sh", "-c", child)
+	}
+	p := b.openSignedIn(n, adminKey, "#/-/applications/"+ns)
+	segments := func(want string) {
+		t.Helper()
+		p.waitFor(`[...document.querySelectorAll('.segments i')].map(e => e.classList[0]).join(' ') === ` + jsString(want))
+	}
+	p.waitText("Up to date", ".rollout")
+	segments("passed passed passed")
+	p.waitFor(`new Set([...document.querySelectorAll('.rollout tbody th')].map(e => e.innerText)).size === 3`)
+
+	writeFile(t, gate, "")
+	revision := n.put(t, ns, "LEVEL", "2").Revision
+	p.waitText(fmt.Sprintf("0 of 3 instances have passed. Revision @%d by ops@test changed LEVEL.", revision), ".rollout")
+	segments("trying waiting waiting")
+	p.waitText("trying", ".rollout tbody")
+	p.visit("#/")
+	p.waitText("Rolling out", ".activity")
+	p.visit("#/" + ns + "/OTHER")
+	p.fill("Value", "1")
+	p.review()
+	p.waitText(fmt.Sprintf("An earlier change is still rolling out to sh. 0 of 3 instances have passed. Revision @%d", revision), "#failed")
+	p.closeDialog()
+	p.click("Discard")
+	os.Remove(gate)
+	p.visit("#/-/applications/" + ns)
+	p.waitText("Up to date", ".rollout")
+
+	// A rollback is still visible in a tab that is opened afterwards.
+	n.put(t, ns, "LEVEL", "bad")
+	p.waitText("A change was rolled back", "#rollback")
+	rollback := n.lastEvent(t, ns).Revision
+	p = b.openSignedIn(n, adminKey, "")
+	p.waitText("3 running Rolled back", ".activity")
+	p.visit("#/" + ns)
+	p.waitText(fmt.Sprintf("A change was rolled back in @%d", rollback), "#rollback")
+	p.waitText("failed: exit status 3", "#rollback")
+	p.visit("#/-/history/" + ns)
+	p.waitText("shop Rolled back sh@", fmt.Sprint("#change-", rollback))
+	p.waitFor(fmt.Sprintf(`!$('change-%d').querySelector('button')`, rollback))
+
+	// A revocation names the instances, which are then locked out.
+	p.visit("#/-/access")
+	p.click("Revoke shop")
+	p.waitText("3 instances run as shop: sh@", "#checklist")
+	p.click("Revoke")
+	p.waitText("Revoked API key shop", "#toast")
+	p.click(ns)
+	p.waitText("Locked out", ".rollout")
+	p.visit("#/")
+	p.waitText("Locked out", ".activity")
+	p.waitGone("running")
+}
+
+// TestConsoleStoppedRollouts checks on a phone that a notice leads with the leader's conclusion, and
+// that the web UI promises and offers only what works.
+func TestConsoleStoppedRollouts(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	s := newShell(t, n.addKey(t, "shop", "app", "shop"), n)
+	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key"))
+	n.put(t, "shop", "LEVEL", "1")
+	s.startService("-rolling", "-healthy", "1s", "shop", "--", "sh", "-c", noteScript)
+
+	// The first instance to try a change has an outage from then on.
+	n.put(t, "api", "LEVEL", "1")
+	api := newShell(t, n.addKey(t, "api", "app", "api"), n)
+	down := filepath.Join(api.dir, "down")
+	probe := fmt.Sprintf(`if [ "$LEVEL" = 2 ]; then touch %s; fi; [ ! -e %[1]s ]`, down)
+	api.startService("-rolling", "-healthy", "1s", "-probe", probe, "api", "--", "sh", "-c", noteScript)
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
+	n.waitForRollout(t, "api", rolloutComplete, 1)
+
+	p := b.openAtWidth(n, adminKey, "#/api/LEVEL", 390)
+	p.fill("Value", "2")
+	p.save()
+	p.waitText("Rollout paused in api. The change is not the cause.", "#failures")
+	const isWhole = `[...$('failures').querySelectorAll('p')].every(e => e.scrollHeight <= e.clientHeight) && $('top').offsetHeight < innerHeight / 5`
+	p.waitFor(isWhole)
+	p.click("Details")
+	p.waitText("fails with and without the change", "#failures")
+	p.waitGone("Restore the last good settings")
+
+	// Plaintext that becomes a secret is neither rolled back nor restored.
+	p.visit("#/shop/LEVEL")
+	p.click("Secret")
+	p.fill("Value", "bad")
+	p.review()
+	p.waitText("The leader will not roll this change back if sh fails, because a secret would revert to plaintext.", "#impact")
+	p.waitGone("rolled back automatically")
+	p.waitGone("Roll back if it fails")
+	p.confirm()
+	p.waitText("2 rollouts have stopped: 1 failed, 1 paused.", "#failures")
+	p.waitFor(isWhole + ` && document.querySelectorAll('.notice').length === 1`)
+	p.click("Details")
+	p.waitText("cannot be restored: LEVEL would revert to plaintext", "#failures")
+	p.waitGone("Restore the last good settings")
+	p.waitFor(`!$('toast').innerText && !$('outcomes').innerText`)
+	p.visit("#/")
+	p.waitText("Paused", ".activity")
+	p.waitText("Rollout failed", ".activity")
+}
