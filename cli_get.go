@@ -320,7 +320,7 @@ func printSources(out *os.File, variables map[string]string, source sourceFunc) 
 		printNotes(envFileNotes(variables, false))
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), source(name)); err != nil {
+		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, envQuote(variables[name]), source(name)); err != nil {
 			return err
 		}
 	}

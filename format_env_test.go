@@ -93,7 +93,7 @@ func diffPatterns(want, got []string) string {
 	return ""
 }
 
-// TestShellQuoteRoundTrip checks that any value survives shellQuote followed by parsing.
+// TestShellQuoteRoundTrip checks that any value survives quoting followed by parsing.
 func TestShellQuoteRoundTrip(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
@@ -106,7 +106,8 @@ func TestShellQuoteRoundTrip(t *testing.T) {
 				value += pieces[r.IntN(len(pieces))]
 			}
 			want[name] = value
-			printed += name + "=" + shellQuote(value) + "\n"
+			quote := []func(string) string{shellQuote, envQuote}[r.IntN(2)]
+			printed += name + "=" + quote(value) + "\n"
 		}
 		got, err := parseEnvValues([]byte(printed))
 		if diff := gocmp.Diff(want, got); diff != "" || err != nil {
@@ -133,7 +134,7 @@ func FuzzEnvFile(f *testing.F) {
 			if s.name == "" || strings.ContainsAny(s.name, " \t\n='\"") {
 				t.Errorf("invalid name %q", s.name)
 			}
-			printed += s.name + "=" + shellQuote(s.value) + "\n"
+			printed += s.name + "=" + envQuote(s.value) + "\n"
 		}
 		again, _, err := parseEnvFile([]byte(printed))
 		if err != nil || len(again) != len(settings) {
@@ -151,7 +152,7 @@ func FuzzEnvFile(f *testing.F) {
 func incompatibleParsers(value string) string {
 	var names []string
 	for _, r := range dotenvParsers {
-		if value != "" && r.misreads(value, shellQuote(value)) {
+		if value != "" && r.misreads(value, envQuote(value)) {
 			names = append(names, r.name)
 		}
 	}
@@ -169,10 +170,14 @@ func TestDotenvReaders(t *testing.T) {
 		`C:\data\`:          "dotenv godotenv python-dotenv viper",
 		`it's $5`:           "dotenv python-dotenv",
 		`it's "5"`:          "dotenv godotenv",
-		"it's `5`":          "docker compose dotenv python-dotenv",
+		"it's `5`":          "docker compose dotenv phpdotenv python-dotenv",
 		`http://${HOST}/`:   "python-dotenv",
 		`\\server\share`:    "python-dotenv",
-		"a\r\nb":            "dotenv godotenv python-dotenv viper",
+		"a\r\nb":            "dotenv godotenv phpdotenv python-dotenv viper",
+		"costs\n$5":         "phpdotenv",
+		"AAAA\nAA==":        "phpdotenv",
+		`a="`:               "phpdotenv",
+		`a="b"`:             "",
 		"blank \nbefore":    "viper",
 	} {
 		if got := incompatibleParsers(value); got != want {

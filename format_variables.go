@@ -217,6 +217,15 @@ func shellQuote(v string) string {
 	return `"` + strings.NewReplacer(`"`, `\"`, `\`, `\\`, `$`, `\$`, "`", "\\`").Replace(v) + `"`
 }
 
+// envQuote quotes a value for a .env file. Several lines get double quotes if they need no escapes
+// there, because phpdotenv rejects a file with a newline between single quotes.
+func envQuote(v string) string {
+	if strings.Contains(v, "\n") && !strings.ContainsAny(v, "\"\\$`") {
+		return `"` + v + `"`
+	}
+	return shellQuote(v)
+}
+
 // maxEnvFileSize limits the size in bytes of a namespace rendered as text. The text is built in
 // memory, and no process environment can be this large.
 const maxEnvFileSize = 16 << 20
@@ -234,7 +243,7 @@ func formatEnvFile(vars map[string]string, plain bool) (string, error) {
 		value := vars[name]
 		switch {
 		case !plain:
-			value = shellQuote(value)
+			value = envQuote(value)
 		case strings.ContainsAny(value, "\r\n"):
 			multiline = append(multiline, truncate(name, 100))
 		case len(name)+len("=")+len(value) > maxPlainLine:
@@ -309,6 +318,10 @@ type dotenvParser struct {
 	misreads func(value, quoted string) bool
 }
 
+// phpdotenv rejects or drops what it misreads. Unlike the others, it never takes part of a value for
+// another setting.
+const phpdotenv = "phpdotenv"
+
 var dotenvParsers = []dotenvParser{
 	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
 	{"dotenv", func(value, quoted string) bool {
@@ -317,6 +330,7 @@ var dotenvParsers = []dotenvParser{
 	{"godotenv", func(value, quoted string) bool {
 		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
 	}},
+	{phpdotenv, misreadByPHP},
 	{"python-dotenv", func(value, quoted string) bool {
 		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
 			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) ||
@@ -327,6 +341,20 @@ var dotenvParsers = []dotenvParser{
 
 // braceVariablePattern matches what python-dotenv expands, even inside single quotes.
 var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
+
+// misreadByPHP models how phpdotenv joins lines before it parses them: from any line with =" and no
+// second double quote, up to a line with a closing one.
+func misreadByPHP(value, quoted string) bool {
+	if strings.Contains(value, "\r") || quoted[0] == '"' && strings.Contains(value, "`") {
+		return true
+	}
+	lines := strings.Split("="+strings.ReplaceAll(quoted, `\\`, ""), "\n")
+	quotes := func(line string) int { return strings.Count(line, `"`) - strings.Count(line, `\"`) }
+	opens := func(line string) bool { return strings.Contains(line, `="`) && quotes(line) < 2 }
+	last := lines[len(lines)-1]
+	staysOpen := opens(last) || last == `"` && strings.HasSuffix(value, `\`)
+	return staysOpen || len(lines) > 1 && quoted[0] == '\''
+}
 
 // misreadByViper models how viper finds the closing quote: first in the trimmed first line, and
 // then in each following line.
@@ -354,11 +382,13 @@ var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]`)
 // another variable when a library parses the .env file.
 func checkLimitedValues(variables map[string]string, isLimited func(name string) bool) error {
 	isMisread := func(value string) bool {
-		return value != "" && slices.ContainsFunc(dotenvParsers, func(p dotenvParser) bool { return p.misreads(value, shellQuote(value)) })
+		return value != "" && slices.ContainsFunc(dotenvParsers, func(p dotenvParser) bool {
+			return p.name != phpdotenv && p.misreads(value, envQuote(value))
+		})
 	}
 	// A library that misses the end of one value takes the quoted text of a later one for settings.
 	losesTrack := namesWhere(variables, func(v string) bool {
-		return (shellQuote(v) != "'"+v+"'" || strings.Contains(v, "\n")) && isMisread(v)
+		return (envQuote(v) != "'"+v+"'" || strings.Contains(v, "\n")) && isMisread(v)
 	}) != ""
 	limited := maps.Clone(variables)
 	maps.DeleteFunc(limited, func(name, _ string) bool { return !isLimited(name) })
@@ -377,7 +407,7 @@ func checkLimitedValues(variables map[string]string, isLimited func(name string)
 func misreadNote(variables map[string]string) string {
 	var notes []string
 	for _, p := range dotenvParsers {
-		names := namesWhere(variables, func(v string) bool { return v != "" && p.misreads(v, shellQuote(v)) })
+		names := namesWhere(variables, func(v string) bool { return v != "" && p.misreads(v, envQuote(v)) })
 		if names != "" {
 			notes = append(notes, fmt.Sprintf("%s (%s)", p.name, truncate(names, 200)))
 		}

@@ -547,7 +547,7 @@ func TestDotenvWarnings(t *testing.T) {
 		falsePositives := 0
 		for i, value := range values {
 			correct := parsed[i]["A"] == value && parsed[i]["B"] == "it's the next one" && parsed[i]["C"] == `"c"`
-			warned := value != "" && parser.misreads(value, shellQuote(value))
+			warned := value != "" && parser.misreads(value, envQuote(value))
 			if !correct && !warned {
 				t.Errorf("%s reads %q as %q, but get does not warn", parser.name, value, parsed[i])
 			}
@@ -558,6 +558,23 @@ func TestDotenvWarnings(t *testing.T) {
 		if falsePositives > len(values)/100 {
 			t.Errorf("%s: got %d false warnings, want at most %d", parser.name, falsePositives, len(values)/100)
 		}
+	}
+}
+
+// TestMultilineEnvValues checks that a shell and the libraries read a private key from a .env file.
+func TestMultilineEnvValues(t *testing.T) {
+	t.Parallel()
+	const pem = "-----BEGIN KEY-----\nMII+/ #!\n\nAQ==\n-----END KEY-----\n"
+	text, _ := formatEnvFile(map[string]string{"PEM": pem, "Z": "last"}, false)
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, "0"), text)
+	for _, library := range []string{"docker compose", "node", "phpdotenv", "python-dotenv"} {
+		if got := parseWithLibrary(t, library, dir, 1); got == nil || got[0]["PEM"] != pem || got[0]["Z"] != "last" {
+			t.Errorf("%s reads %q as %q", library, text, got)
+		}
+	}
+	if got, err := exec.Command("sh", "-c", text+`printf %s "$PEM"`).Output(); string(got) != pem {
+		t.Errorf("sh reads %q as %q: %v", text, got, err)
 	}
 }
 
@@ -579,7 +596,7 @@ func TestLimitedValuesStayValues(t *testing.T) {
 			files = append(files, variables)
 		}
 	}
-	libraries := []string{"node", "python-dotenv"}
+	libraries := []string{"node", "phpdotenv", "python-dotenv"}
 	if os.Getenv("CONFMAN_LONG") != "" { // these are downloaded
 		libraries = append(libraries, "dotenv", "godotenv")
 	}
@@ -655,6 +672,13 @@ func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []ma
 		out = run("node", "-e", `const all = []
 			for (let i = 0; i < process.argv[2]; i++) all.push(util.parseEnv(fs.readFileSync(process.argv[1] + "/" + i, "utf8")))
 			console.log(JSON.stringify(all))`, dir, n)
+	case "phpdotenv": // Debian's package is on PHP's include path
+		out = run("php", "-r", `require "Dotenv/autoload.php";
+			for ($i = 0; $i < $argv[2]; $i++) {
+				try { $all[] = (object) Dotenv\Dotenv::parse(file_get_contents("$argv[1]/$i")); }
+				catch (Dotenv\Exception\InvalidFileException) { $all[] = null; }
+			}
+			echo json_encode($all);`, dir, n)
 	case "python-dotenv":
 		script := `import dotenv, json, logging, os, sys
 logging.disable()

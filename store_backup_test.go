@@ -18,6 +18,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -451,7 +452,8 @@ func checkReleasedFormat(t *testing.T, archive string, moreChecks ...func(*testi
 			c := newCluster(t, 1)
 			n := c.nodes[0]
 			extractArchive(t, archive, c.dir)
-			expected := text(t, filepath.Join(c.dir, "expected"))
+			// The release wrote multiline values in single quotes.
+			expected := regexp.MustCompile(`='([^'\n]*\n[^']*)'`).ReplaceAllString(text(t, filepath.Join(c.dir, "expected")), `="$1"`)
 
 			var err error
 			switch mode {
