@@ -40,6 +40,7 @@ const (
 	noteNoExpansion = "%s contains $ or `, which is not expanded; write the actual value, or use single quotes"
 	noteNeedsExpand = "%s contains $ or `, which is not expanded; to resolve ${NAME}, pass -expand to run, export or sync, " +
 		"and then write a quoted or escaped ${ as $${"
+	noteKeepsHash = "%s includes the #, where some dotenv libraries start a comment; quote the whole value, or put a space before a comment"
 	noteWholeLine = "everything after the = is the value of %s; put each setting on its own line"
 )
 
@@ -416,6 +417,9 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 	if hasShellExpansion(value) || strings.HasPrefix(value, "$'") {
 		p.noteUnexpanded(startLine, name, value)
 	}
+	if strings.Contains(value, "#") {
+		p.note(startLine, noteKeepsHash, name)
+	}
 	if hasSemicolon && exports {
 		p.note(startLine, noteWholeLine, name)
 	}
@@ -467,7 +471,7 @@ var unicodeEscape = regexp.MustCompile(`\\u[0-9a-fA-F]{4}`)
 // segments are concatenated, and unquoted whitespace ends the value.
 func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 	text, line := p.text, p.line
-	expanded := false
+	expanded, keepsHash := false, false
 	bare := false   // the previous segment was unquoted
 	joined := false // a quoted segment followed an unquoted one
 	var b strings.Builder
@@ -502,6 +506,10 @@ func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 			}
 		default:
 			bare = true
+			if c == '#' && !keepsHash {
+				keepsHash = true
+				p.note(line, noteKeepsHash, name)
+			}
 			expanded = expanded || hasShellExpansion(p.text[:min(len(p.text), 2)])
 			b.WriteString(p.consume(1))
 		}
