@@ -32,6 +32,20 @@ func envName(key string) string {
 	return name
 }
 
+// renamedVariableNotes warns about the names in a .env file that cannot be passed on as spelled.
+func renamedVariableNotes(settings []setting) []string {
+	var renamed []string
+	for _, s := range settings {
+		if !isShellVariable(s.name) {
+			renamed = append(renamed, s.name+" as "+envName(s.name))
+		}
+	}
+	if renamed == nil {
+		return nil
+	}
+	return []string{"some names are not valid for variables, so variables and .env files will have " + joinKeys(renamed)}
+}
+
 // An envNameIndex maps environment variable names to a namespace's keys. A key that is spelled
 // exactly like a name takes precedence, so http_proxy and HTTP_PROXY can coexist; the former then
 // has no uppercase name.

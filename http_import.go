@@ -84,6 +84,7 @@ func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err err
 		for _, s := range settings {
 			f.values[s.name] = typedValue{Value: s.value}
 		}
+		f.notes = append(f.notes, renamedVariableNotes(settings)...)
 	case format == formatTyped:
 		f.values, err = parseTyped(b)
 	default:
