@@ -541,9 +541,10 @@ func (r recipientSet) check() error {
 }
 
 // encryptAll encrypts values to the recipients. If the namespace does not list them yet, the result
-// includes AGE_RECIPIENTS.
+// includes AGE_RECIPIENTS. It warns about empty values, which no later output reveals.
 func (r recipientSet) encryptAll(values map[string]string, labels map[string]label) (encrypted map[string]string, err error) {
 	encrypted = map[string]string{}
+	var empty []string
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if err := r.check(); err != nil {
 			return nil, err
@@ -553,6 +554,12 @@ func (r recipientSet) encryptAll(values map[string]string, labels map[string]lab
 		if encrypted[name], err = encryptWithLabel(r.keys, l, values[name]); err != nil {
 			return nil, fmt.Errorf("cannot encrypt %s: %w", name, err)
 		}
+		if (typedValue{values[name], l.typ}).text() == "" {
+			empty = append(empty, name)
+		}
+	}
+	if empty != nil {
+		warnf("these secrets will be empty: %s", joinKeys(empty))
 	}
 	if r.initial != "" {
 		encrypted[recipientsKey] = r.initial
