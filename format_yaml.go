@@ -334,6 +334,9 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 			if tag == "!!float" && y.Style&yaml.TaggedStyle != 0 && !strings.ContainsAny(text, ".eE") {
 				text += ".0"
 			}
+			if text == y.Value && yamlFloat(text) != text {
+				r.note(y, "a value is read as a number with an exponent, which an export as YAML rewrites; quote it if it is a string")
+			}
 			return numberNode(text, y.Value, func(note string) { r.note(y, note) }), nil
 		}
 	default:
