@@ -197,6 +197,7 @@ func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWri
 	switch f {
 	case formatJSON:
 		root, err = parseJSON(text, document)
+		notes = root.dropCommentFields()
 	case formatYAML:
 		root, err = parseYAML(text, document, &diags)
 	case formatTOML:
@@ -220,7 +221,7 @@ func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWri
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	return values, asWritten, diags.messages(), nil
+	return values, asWritten, append(diags.messages(), notes...), nil
 }
 
 const noteRewritten = "a value is stored in JSON's notation, which changes its text; quote it if it is a string"

@@ -224,7 +224,7 @@ one \
   line"""
 `,
 	formatProperties: "url=https\\://shop\r\ndir=C:\\\\data\r\ncsp='self'\r\nlist=a,\\\r\n  b\r\nface=\\ud83d\\ude00 caf\xe9\r\n" +
-		"cors[/api/**].origins = * \r\na\\ b c",
+		"cors[/api/**].origins = * \r\na\\ b c\r\ntwice=1\r\ntwice=2",
 }
 
 // numberNames makes names unique for ASP.NET, which ignores case and splits them at colons.
@@ -274,7 +274,7 @@ func TestPropertiesMatchJava(t *testing.T) {
 	}
 
 	for i, line := range parserFor(t, formatProperties).parse(t, paths) {
-		// splitProperties comes before the checks that Java lacks: duplicate and invalid keys.
+		// splitProperties comes before the check that Java lacks, for invalid keys.
 		text, _ := decodeText([]byte(texts[i]), true, new(diagnostics))
 		documents, err := splitProperties(text)
 		if err != nil && strings.Contains(text, `\\ud83d\ude00`) {

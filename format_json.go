@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -137,6 +138,17 @@ func parseJSON(text string, document int) (docNode, error) {
 	}
 	reader := jsonReader{room: maxDocumentNodes}
 	return reader.parse(b, 0)
+}
+
+// dropCommentFields removes the fields of a file's top level that are comments by convention, such
+// as "//", and returns a note about them. Their names cannot be keys.
+func (n *docNode) dropCommentFields() (notes []string) {
+	count := len(n.children)
+	n.children = slices.DeleteFunc(n.children, func(child docNode) bool { return strings.HasPrefix(child.name, "//") })
+	if count -= len(n.children); count == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf(`left out %d top-level field(s) whose names start with "//", as comments`, count)}
 }
 
 // checkJSONLimits limits nesting and size before hujson, which has no limits, sees the text.

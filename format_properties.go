@@ -25,16 +25,15 @@ func parseProperties(text string, document int, notes *diagnostics) (map[string]
 	}
 	index, err := selectDocument(document, len(documents), func(i int, name string) (line int, value string) {
 		settings := documents[i]
-		if j := slices.IndexFunc(settings, func(s setting) bool { return s.name == name }); j >= 0 {
-			value = settings[j].value
+		for _, s := range settings {
+			if s.name == name {
+				value = s.value
+			}
 		}
 		return settings[0].line, value
 	})
 	if err != nil {
 		return nil, err
-	}
-	if len(documents[index]) > maxChanges {
-		return nil, errTooManyKeys
 	}
 
 	values, lines := map[string]typedValue{}, map[string]int{}
@@ -43,8 +42,10 @@ func parseProperties(text string, document int, notes *diagnostics) (map[string]
 			return nil, lineErrorf(s.line, "invalid key; a key has 1 to %d bytes, no control characters, "+
 				`and no empty, "." or ".." segment between slashes`, maxKeyBytes)
 		}
-		if first, ok := lines[s.name]; ok {
-			return nil, duplicateKeyError(s.line, s.name, first)
+		if previous, ok := lines[s.name]; ok {
+			notes.add(s.line, fmt.Sprintf("%s is also set on line %d; the last value wins", truncate(s.name, 100), previous))
+		} else if len(values) == maxChanges {
+			return nil, errTooManyKeys
 		}
 		if propertyName(strings.Split(s.name, "/")) != s.name {
 			notes.add(s.line, "a / in a key separates levels, which an export as properties joins with a dot")

@@ -96,6 +96,8 @@ var documentCases = []struct {
 	{formatJSON, `{"a": {"` + strings.Repeat("k", 511) + `": 1}}`, []string{`a json {"` + strings.Repeat("k", 511) + `":1}`}, nil},
 	{formatJSON, "// [[\n{/* \" */ \"url\": \"http://a/*b*/\", \"l\": [1, 2,], \"d\": [\"\\u0032026-01-31\"],} // end",
 		[]string{"url = http://a/*b*/", "l json [1,2]", `d json ["2026-01-31"]`}, nil},
+	{formatJSON, `{"//": "why", "a": {"//": "kept", "b": 1}, "// old": {"c": 2}, "d": 3}`,
+		[]string{`a json {"//":"kept","b":1}`, "d number 3"}, []string{"left out 2 top-level"}},
 
 	{formatYAML, "a: no\nb: on\nc: True\nd: 2026-01-31\ne: '1'\nf: ~\ng:\nh: ${X:1}\ni: 1:30\nj: !!str 5\nk: <<\nl: 12345e678",
 		[]string{"a = no", "b = on", "c bool true", "d = 2026-01-31", "e = 1", "f json null", "g json null", "h = ${X:1}",
@@ -131,6 +133,8 @@ var documentCases = []struct {
 		[]string{"url = https://shop", `dir = C:\data`, "csp = 'self'", "spring.port = 80 ", "ref = ${a}", "b = c", "empty = ", "h = a#b"}, nil},
 	{formatProperties, "a=1,\\\r\n   2,\\\r\n #3\r\nb=\\ud83d\\ude00\\u00e9\\t\\q\nk\\=\\:==v\nc=end\\",
 		[]string{"a = 1,2,#3", "b = 😀é\tq", "k=: = =v", "c = end"}, nil},
+	{formatProperties, "a=1\\\n2\na=3\nb=4\nb=4", []string{"a = 3", "b = 4"},
+		[]string{"line 3: a is also set on line 1", "line 5: b is also set on line 4"}},
 	{formatProperties, "```=1", []string{"``` = 1"}, nil},
 	{formatProperties, "#\na=caf\xe9", []string{"a = café"}, []string{"line 2: not valid UTF-8"}},
 	{formatProperties, "#---\ncors[/api/**].origins=*\n# section\n#---\n #---\na=1\n#----\na.b=2",
@@ -184,6 +188,7 @@ func TestParseDocumentErrors(t *testing.T) {
 			{`{"a/b": 1}`, `"a/b" contains a /`},
 			{`{"": 1}`, "invalid top-level name"},
 			{"{}", "no keys"},
+			{`{"//": "hunter2"}`, "no keys"},
 			{" \n", "no keys"},
 		},
 		formatYAML: {
@@ -230,7 +235,6 @@ func TestParseDocumentErrors(t *testing.T) {
 			{"# nothing", "no keys"},
 		},
 		formatProperties: {
-			{"a=1\\\n2\na=hunter2", `line 3: duplicate key "a", first set on line 1`},
 			{"a=1\nb=C:\\users\\hunter2", `line 2: \u must be followed`},
 			{`a=hunter2\ud83d`, "surrogate"},
 			{`a=\ude00\ud83d`, "surrogate"},
@@ -384,6 +388,7 @@ func TestDocumentLimits(t *testing.T) {
 		_, _, err := parseDocument(f, []byte(many.String()), 0)
 		checkDocumentError(t, "many keys", err, "more than 10000 keys")
 	}
+	mustParseDocument(t, formatProperties, strings.Repeat("a=1\n", maxChanges+1)) // only one key
 }
 
 // TestTooManyValues checks that a file is refused before it is parsed: the syntax error at its start
