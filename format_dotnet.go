@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -115,25 +116,102 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 	return nil
 }
 
-// unreadKeyNotes warns about the merged keys with __ that seem meant for a section or an array, but
-// have overridden nothing. .NET takes __ for a separator in variables, and not in the file at path.
+// walkDotnet calls visit for each setting as .NET's configuration names it: with a colon between
+// levels, and a number for each item of an array. That includes empty objects and arrays.
+func walkDotnet(values map[string]typedValue, visit func(key, name string, n docNode) error) error {
+	var walk func(path []string, n docNode) error
+	walk = func(path []string, n docNode) error {
+		for i, child := range n.children {
+			if n.kind == kindArray {
+				child.name = strconv.Itoa(i)
+			}
+			if err := walk(append(path, child.name), child); err != nil {
+				return err
+			}
+		}
+		if len(n.children) > 0 {
+			return nil
+		}
+		return visit(path[0], strings.ReplaceAll(strings.Join(path, ":"), "/", ":"), n)
+	}
+	reader := jsonReader{stored: true, room: maxDocumentNodes}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		n, err := reader.valueNode(values[key], 1)
+		if err != nil {
+			return fmt.Errorf("%s: %s", key, asProblem(err).detail)
+		}
+		if err := walk([]string{key}, n); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// withColons writes __ in keys as a colon, because .NET takes __ for a separator only in variables.
+// A key stays as it is if that would leave an empty level, or if another key holds its setting or
+// its place in the file. The latter are returned as duplicates.
+func withColons(values map[string]typedValue) (written map[string]typedValue, duplicates []string) {
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(values)), func(key string) bool {
+		return !hasDotnetLevels(key) || slices.Contains(strings.Split(strings.ReplaceAll(nestedKey(key), ":", "/"), "/"), "")
+	})
+	if len(keys) == 0 {
+		return values, nil
+	}
+	colons := strings.NewReplacer("__", ":").Replace
+	keyByName, isDuplicate, size := map[string]string{}, map[string]bool{}, 0
+	err := walkDotnet(values, func(key, name string, _ docNode) error {
+		if size += len(name); size > maxDocumentBytes {
+			return errDocumentTooLarge
+		}
+		name = strings.ToLower(colons(name))
+		if other, taken := keyByName[name]; taken && other != key {
+			isDuplicate[key], isDuplicate[other] = true, true
+		}
+		keyByName[name] = key
+		return nil
+	})
+	if err != nil { // rendering reports it
+		return values, nil
+	}
+	places := groupKeys(values, colons)
+	for place, rivals := range places {
+		for parent := range keyAncestors(place) {
+			if places[parent] != nil {
+				rivals = slices.Concat(rivals, places[parent])
+			}
+		}
+		for _, key := range rivals {
+			isDuplicate[key] = isDuplicate[key] || len(rivals) > 1
+		}
+	}
+
+	written = maps.Clone(values)
+	for _, key := range keys {
+		if isDuplicate[key] {
+			duplicates = append(duplicates, key)
+			continue
+		}
+		delete(written, key)
+		written[colons(key)] = values[key]
+	}
+	return written, duplicates
+}
+
+// unreadKeyNotes warns about the merged keys that .NET ignores in the file at path; see withColons.
 func (m *merger) unreadKeyNotes(path string) []string {
 	if !isDotnetFile(path) {
 		return nil
 	}
-	parents, byID := m.parentIDs(m.values), groupKeys(m.values, m.id)
-	var keys []string
-	for _, key := range slices.Sorted(maps.Keys(m.values)) {
-		outer, _, hasLevels := strings.Cut(key, "__")
-		if id := m.id(outer); hasLevels && (parents[id] || byID[id] != nil && m.values[byID[id][0]].Type == "json") {
-			keys = append(keys, m.values[key].key)
-		}
-	}
+	values, _ := m.typedValues() // the caller reports an error
+	_, keys := withColons(values)
 	if keys == nil {
 		return nil
 	}
+	for i, key := range keys {
+		keys[i] = cmp.Or(m.values[key].key, key)
+	}
 	return []string{fmt.Sprintf(".NET does not read __ as a separator in a file, so it ignores %s; "+
-		"put an override in a later layer than its setting, and spell a new setting with colons", joinKeys(keys))}
+		"another key holds the same setting, so delete one of them, or put the override in a later layer", joinKeys(keys))}
 }
 
 // splitLevels yields what comes before and after each separator of a path, from left to right.

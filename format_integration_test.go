@@ -87,6 +87,7 @@ func TestDotnetOverrides(t *testing.T) {
 		"ConnectionStrings__Default": "prod-db", "CONNECTIONSTRINGS__CACHE": "prod-cache", "Logging__LogLevel__Microsoft.Hosting": "Error",
 		"Routes__Home__Page": "c", "Serilog__Sinks__0__Path": "prod.log", "Serilog:Sinks:0:Args:Keep": "30",
 		"serilog__sinks__0__tags__1": "z", "Serilog:Sinks:1:Args:Theme": "dark", "License__Code": "rotated",
+		"Redis__Host": "new-section", "Serilog__Sinks__2__Name": "new-item", "Logging__LogLevel": "also-a-section",
 	}
 	parser := buildASPNETParser(t)
 	s := newShell(t, adminKey, sharedNode(t))
@@ -150,6 +151,30 @@ func TestDotnetOverrides(t *testing.T) {
 	_, _, stderr := s.run("", "run", "-once", "-file", "appsettings.json", "dotnet-base,dotnet-short")
 	if _, isKept := read("appsettings.json", nil)["serilog:sinks:0:name"]; isKept || !strings.Contains(stderr, "drops Serilog:Sinks:0:Name") {
 		t.Errorf("after replacing the array, .NET has the name: %t; got the warning %q", isKept, stderr)
+	}
+}
+
+// TestDotnetAcceptsColons checks that writing __ as a colon never makes .NET reject a file.
+func TestDotnetAcceptsColons(t *testing.T) {
+	t.Parallel()
+	r, dir := seededRand(t), t.TempDir()
+	var paths []string
+	for len(paths) < 1000 {
+		values := randomDotnetKeys(r)
+		if _, err := renderDocument(formatJSON, values); err != nil {
+			continue
+		}
+		written, _ := withColons(values)
+		for _, keys := range []map[string]typedValue{values, written} {
+			paths = append(paths, filepath.Join(dir, fmt.Sprint(len(paths), ".json")))
+			writeFile(t, paths[len(paths)-1], mustRenderDocument(t, formatJSON, keys))
+		}
+	}
+	lines := buildASPNETParser(t).parse(t, paths)
+	for i := 0; i < len(lines); i += 2 {
+		if lines[i] != "null" && lines[i+1] == "null" {
+			t.Errorf(".NET rejects %s", text(t, paths[i+1]))
+		}
 	}
 }
 

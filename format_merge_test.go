@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -78,7 +79,7 @@ func TestMergeLayers(t *testing.T) {
 		// Items of an array.
 		{layers: sinks + " | L:S:0:Path = p | l__s__1__n = 3", want: `L/S json [{"Name":"f","Path":"p"},{"N":3}]`, file: "appsettings.json"},
 		{layers: sinks + " | L/S/1/Args/a.b = p; L__S__1__Args__c = q", want: `L/S json [{"Name":"f","Path":"d"},{"N":1,"Args":{"a.b":"p","c":"q"}}]`, file: "appsettings.json"},
-		{layers: sinks + " | L__S__2__N = 3; L__S__01__N = 4", want: sinks + "; L__S__2__N = 3; L__S__01__N = 4", phrase: "ignores L__S__01__N, L__S__2__N;", file: "appsettings.json"},
+		{layers: sinks + " | L__S__2__N = 3; L__S__01__N = 4", want: sinks + "; L__S__2__N = 3; L__S__01__N = 4", file: "appsettings.json"},
 		{layers: sinks + " | L__S__0__Path = p; L:S:1:N = 2", want: sinks + "; L__S__0__Path = p; L:S:1:N = 2"},
 		{layers: "H json [1,2] | H:0 = x", want: `H json ["x",2]`, phrase: "H:0 stays a string", file: "appsettings.json"},
 		{layers: "H json [1] | H json [2]; H:0 = 3", phrase: ".NET rejects", file: "appsettings.json"},
@@ -159,6 +160,77 @@ func TestMergeLayers(t *testing.T) {
 		}
 		if len(notes) != min(len(tc.phrase), 1) || !strings.Contains(strings.Join(notes, ""), tc.phrase) {
 			t.Errorf("%s: got warnings %q, want %q", tc.layers, notes, tc.phrase)
+		}
+	}
+}
+
+func TestDotnetFileSeparators(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct{ keys, want, ignored string }{
+		{"ConnectionStrings__Default = a; L/a__b.c = b", "ConnectionStrings:Default = a; L/a:b.c = b", ""},
+		{"L/Min/Default = a; L__Min = b; H json [1]; H__1 = c", "L/Min/Default = a; L:Min = b; H json [1]; H:1 = c", ""},
+		{"__a = 1; a__ = 2; a____b = 3; c/__d = 4; a___b = 5", "__a = 1; a__ = 2; a____b = 3; c/__d = 4; a:_b = 5", ""},
+		{"db/host = a; Db__Host = b; Db__Port = c", "db/host = a; Db__Host = b; Db:Port = c", "Db__Host"},
+		{"H json [1]; H__0 = a", "", "H__0"},
+		{"a/b json {}; a__b = 1", "", "a__b"},
+		{"a:b/c = 1; a__b = 2", "", "a__b"},
+		{"a:b = 1; a__b/c = 2", "", "a__b/c"},
+		{"a:b__c = 1; a__b:c = 2", "", "a:b__c, a__b:c"},
+	} {
+		if tc.want == "" {
+			tc.want = tc.keys
+		}
+		values := typedValues(strings.Split(tc.keys, "; ")...)
+		contents, err := layersFrom(clientWithFiles("appsettings.json", "other.json"), values).render()
+		if err != nil {
+			t.Fatalf("%s: %v", tc.keys, err)
+		}
+		for i, want := range []string{tc.want, tc.keys} {
+			if diff := cmp.Diff(typedValues(strings.Split(want, "; ")...), mustParseDocument(t, formatJSON, string(contents[i]))); diff != "" {
+				t.Errorf("%s, file %d (-want +got):\n%s", tc.keys, i, diff)
+			}
+		}
+		notes := strings.Join(layersFrom(clientWithFiles("appsettings.json"), values).warnings(), "\n")
+		if got := strings.Join(found(notes, `ignores (.*?);`), ""); got != tc.ignored {
+			t.Errorf("%s: got the warnings %q, want one about %q", tc.keys, notes, tc.ignored)
+		}
+	}
+}
+
+// randomDotnetKeys returns keys that often name the same setting, each with a value of its own.
+func randomDotnetKeys(r *rand.Rand) map[string]typedValue {
+	pick := func(choices ...string) string { return choices[r.IntN(len(choices))] }
+	values := map[string]typedValue{}
+	for i := range 1 + r.IntN(4) {
+		key := pick("a", "A")
+		for range r.IntN(3) {
+			key += pick("__", "__", "/", ":") + pick("b", "0")
+		}
+		values[key] = typedValue{fmt.Sprintf(pick(`"v%d"`, `"v%d"`, `["v%d"]`, `{"b":"v%d","0":{}}`), i), "json"}
+	}
+	return values
+}
+
+// TestColonsLoseNothing checks that writing __ as a colon never loses a value or breaks a file.
+func TestColonsLoseNothing(t *testing.T) {
+	t.Parallel()
+	r, file := seededRand(t), managedFile{path: "appsettings.json", format: formatJSON}
+	for range rounds(2000, 200_000) {
+		values := randomDotnetKeys(r)
+		if _, err := renderDocument(formatJSON, values); err != nil {
+			continue
+		}
+		written, duplicates := withColons(values)
+		_, errBefore := file.render(values)
+		_, errAfter := file.render(written)
+		text := mustRenderDocument(t, formatJSON, written)
+		if strings.Count(text, `"v`) != len(values) || errBefore == nil && errAfter != nil {
+			t.Fatalf("%v became %s: %v", values, text, errAfter)
+		}
+		for key := range written {
+			if hasDotnetLevels(key) != slices.Contains(duplicates, key) {
+				t.Fatalf("%v: got the key %s, and the duplicates %q", values, key, duplicates)
+			}
 		}
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -219,42 +218,14 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 	return false
 }
 
-// walkDotnet calls visit for each setting as .NET's configuration names it: with a colon between
-// levels, and a number for each item of an array.
-func walkDotnet(values map[string]typedValue, visit func(key, name, text string) error) error {
-	var walk func(path []string, n docNode) error
-	walk = func(path []string, n docNode) error {
-		for i, child := range n.children {
-			if n.kind == kindArray {
-				child.name = strconv.Itoa(i)
-			}
-			if err := walk(append(path, child.name), child); err != nil {
-				return err
-			}
-		}
-		if n.isContainer() {
-			return nil
-		}
-		return visit(path[0], strings.ReplaceAll(strings.Join(path, ":"), "/", ":"), n.value().text())
-	}
-	reader := jsonReader{stored: true, room: maxDocumentNodes}
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		n, err := reader.valueNode(values[key], 1)
-		if err != nil {
-			return fmt.Errorf("%s: %s", key, asProblem(err).detail)
-		}
-		if err := walk([]string{key}, n); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
 // levels.
 func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 	env, keyByName, size := map[string]string{}, map[string]string{}, 0
-	return env, walkDotnet(values, func(key, name, text string) error {
+	return env, walkDotnet(values, func(key, name string, n docNode) error {
+		if n.isContainer() {
+			return nil
+		}
 		name = dotnetKey(name)
 		size += len(name) // each item repeats the names above it
 		switch other, taken := keyByName[name]; {
@@ -267,7 +238,7 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 		case !envCaseSensitive && name != strings.ToUpper(name) && isProtectedVariable(strings.ToUpper(name)):
 			return fmt.Errorf("%s would override %s; rename it, or use -file", key, strings.ToUpper(name))
 		}
-		env[name], keyByName[name] = text, key
+		env[name], keyByName[name] = n.value().text(), key
 		return nil
 	})
 }
@@ -275,7 +246,11 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 // render returns the contents of a file that holds all settings by key. It refuses one that .NET
 // would reject, because a running application then loses every setting in it.
 func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
-	b, err := renderDocument(f.format, values)
+	written := values
+	if isDotnetFile(f.path) {
+		written, _ = withColons(values)
+	}
+	b, err := renderDocument(f.format, written)
 	if err != nil {
 		return nil, describeProblem(err)
 	}
@@ -283,7 +258,10 @@ func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 		return b, nil
 	}
 	keyByName, size := map[string]string{}, 0
-	return b, walkDotnet(values, func(key, name, _ string) error {
+	return b, walkDotnet(values, func(key, name string, n docNode) error {
+		if n.isContainer() {
+			return nil
+		}
 		name = strings.ToLower(name)
 		if other, taken := keyByName[name]; taken {
 			return fmt.Errorf("%s and %s hold the same setting, which .NET rejects; delete one of them", other, key)

@@ -1,5 +1,5 @@
 // Prints each JSON file as one line of JSON with the settings that ASP.NET reads from it. The
-// variables that start with PARSE_ override it, without that prefix.
+// variables that start with PARSE_ override it, without that prefix. A rejected file is null.
 
 using System;
 using System.Collections.Generic;
@@ -8,7 +8,16 @@ using Microsoft.Extensions.Configuration;
 
 foreach (var path in args)
 {
-    var configuration = new ConfigurationBuilder().AddJsonFile(path).AddEnvironmentVariables("PARSE_").Build();
+    IConfiguration configuration;
+    try
+    {
+        configuration = new ConfigurationBuilder().AddJsonFile(path).AddEnvironmentVariables("PARSE_").Build();
+    }
+    catch (System.IO.InvalidDataException)
+    {
+        Console.WriteLine("null");
+        continue;
+    }
     var settings = new SortedDictionary<string, string>(StringComparer.Ordinal);
     foreach (var (name, value) in configuration.AsEnumerable())
     {
