@@ -22,15 +22,6 @@ type plan struct {
 	programs       []runningProgram // the result of programsBeforeChange
 }
 
-// textsOf returns values without their types.
-func textsOf(values map[string]typedValue) map[string]string {
-	texts := make(map[string]string, len(values))
-	for key, v := range values {
-		texts[key] = v.Value
-	}
-	return texts
-}
-
 // compare returns the plan that turns existing into the file's settings.
 func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err error) {
 	p = plan{namespaceFile: f, existing: existing}

@@ -18,6 +18,7 @@ import (
 	"maps"
 	"math/bits"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf16"
@@ -63,6 +64,15 @@ func (v typedValue) text() string {
 		return ""
 	}
 	return v.Value
+}
+
+// textsOf returns values without their types.
+func textsOf(values map[string]typedValue) map[string]string {
+	texts := make(map[string]string, len(values))
+	for key, v := range values {
+		texts[key] = v.Value
+	}
+	return texts
 }
 
 // A fileFormat is the syntax of a configuration file.
@@ -221,7 +231,33 @@ func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWri
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	return values, asWritten, append(diags.messages(), notes...), nil
+	return values, asWritten, slices.Concat(diags.messages(), notes, foreignCiphertextNotes(textsOf(values))), nil
+}
+
+// foreignCiphertexts match the values that other tools encrypt within a file.
+var foreignCiphertexts = []struct {
+	tool  string
+	value *regexp.Regexp
+}{
+	{"SOPS", regexp.MustCompile(`^ENC\[AES256_GCM,data:`)},
+	{"dotenvx", regexp.MustCompile(`^encrypted:[A-Za-z0-9+/]{20,}=*$`)},
+}
+
+// foreignCiphertextNotes warns about the values of a file that another tool has to decrypt first.
+func foreignCiphertextNotes(values map[string]string) (notes []string) {
+	for _, c := range foreignCiphertexts {
+		var names []string
+		for name, value := range values {
+			if c.value.MatchString(value) {
+				names = append(names, name)
+			}
+		}
+		if slices.Sort(names); names != nil {
+			notes = append(notes, fmt.Sprintf("still encrypted by %s, so the application would get the ciphertext: %s; "+
+				"decrypt the file first", c.tool, joinFirst(names, 10)))
+		}
+	}
+	return notes
 }
 
 const noteRewritten = "a value is stored in JSON's notation, which changes its text; quote it if it is a string"

@@ -81,7 +81,7 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 		}
 		settings[i] = s
 	}
-	return settings, p.notes.messages(), nil
+	return settings, append(p.notes.messages(), foreignCiphertextNotes(importFile{settings: settings}.values())...), nil
 }
 
 // parseEnvValues is like parseEnvFile, but returns only the values, by name.

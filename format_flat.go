@@ -37,6 +37,7 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	switch first {
 	case '{':
 		f.object, err = parseJSONObject(text)
+		f.notes = foreignCiphertextNotes(f.values())
 	case '[':
 		f, err = parseConsulExport(ns, text)
 	default:
