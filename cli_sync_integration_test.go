@@ -470,7 +470,7 @@ func TestKubernetesSync(t *testing.T) {
 			s.send("PATCH", "deployment/web", `spec: {template: {metadata: {annotations: {image: next}}}}`)
 			s.waitStarts(2, "changeme")
 			s.sync.cmd.Process.Signal(syscall.SIGCONT)
-			s.sync.waitForLog("(?s)Helm also manages.*pods with other data.*is up to date")
+			s.sync.waitForLog("(?s)pods with other data.*is up to date")
 			s.wantPods(2, one)
 		},
 

@@ -101,9 +101,6 @@ func (p *syncPass) read(ctx context.Context, o *syncedObject) bool {
 		o.status = p.statusAfter(ctx, err, o.status)
 		return false
 	}
-	if manager := stored.otherManager(); manager != "" && p.owns(stored) {
-		p.log.problem(`%s: %s also manages this object, and may overwrite or delete it; see "Take over a Secret" in the manual`, o.object, manager)
-	}
 	o.stored = stored
 	o.history.note(stored, o.history.seen) // an edit may have come just after the last read
 	if o.data == nil || !p.owns(stored) {  // sync has no say yet, so any data is right
@@ -123,12 +120,8 @@ func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
 		return false
 	}
 	if !p.owns(o.stored) {
-		problem := "not owned by sync; to replace its data"
-		if manager := o.stored.otherManager(); manager != "" {
-			problem = "managed by " + truncate(manager, 40) + "; stop that first, then to replace its data"
-		}
-		o.status = syncStatus{stateFailed, fmt.Sprintf("%s, run: kubectl -n %s annotate --overwrite %s %s=%s",
-			problem, p.kube.namespace, o.object, ownerAnnotation, p.kube.account)}
+		o.status = syncStatus{stateFailed, fmt.Sprintf("not owned by sync; declare a new name, or if nothing else manages it, "+
+			"run: kubectl -n %s annotate --overwrite %s %s=%s", p.kube.namespace, o.object, ownerAnnotation, p.kube.account)}
 		return false
 	}
 

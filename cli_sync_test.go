@@ -1066,16 +1066,12 @@ func TestSyncFindsWorkloads(t *testing.T) {
 
 func TestSyncOwnership(t *testing.T) {
 	t.Parallel()
-	for metadata, manager := range map[string]string{
-		`annotations: {confman/owner: other}`:                                    "",
-		`annotations: {meta.helm.sh/release-name: shop}`:                         "Helm",
-		`ownerReferences: [{kind: ExternalSecret, name: web, controller: true}]`: "ExternalSecret web",
-	} {
+	for _, metadata := range []string{`annotations: {confman/owner: other}`, `annotations: {meta.helm.sh/release-name: shop}`} {
 		syncTest(t, "secret/web shop", func(w *syncWorld) {
 			w.addWorkload(webPath)
 			w.put("secrets/web", `{metadata: {labels: {team: shop}, %s}, data: {OLD: eA==}}`, metadata)
 			w.run(20 * time.Second)
-			w.wantState("failed: .*" + manager + ".*kubectl -n shop annotate --overwrite secret/web confman/owner=sync$")
+			w.wantState("failed: .*declare a new name.*kubectl -n shop annotate --overwrite secret/web confman/owner=sync$")
 			w.wantWrites()
 
 			w.put("secrets/web", `metadata: {annotations: {confman/owner: sync}}`)
@@ -1086,7 +1082,6 @@ func TestSyncOwnership(t *testing.T) {
 			if w.field("secrets/web", "metadata", "labels", "team") != "shop" {
 				t.Error("the label is gone")
 			}
-			w.wantLogged(manager+" also manages", min(len(manager), 1))
 		})
 	}
 }

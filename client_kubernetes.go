@@ -270,17 +270,6 @@ type kubeObject struct {
 
 func (o kubeObject) exists() bool { return o.metadata.UID != "" }
 
-// otherManager names Helm or the controller that also writes the object, or returns "".
-func (o kubeObject) otherManager() string {
-	if owner := o.metadata.controller(); owner.Controller {
-		return owner.Kind + " " + owner.Name
-	}
-	if o.metadata.Labels["app.kubernetes.io/managed-by"] == "Helm" || o.metadata.Annotations["meta.helm.sh/release-name"] != "" {
-		return "Helm"
-	}
-	return ""
-}
-
 // getObject reads a Secret or ConfigMap.
 func (k *kubeClient) getObject(ctx context.Context, n kubeName) (kubeObject, error) {
 	o, err := k.doObject(ctx, "read", http.MethodGet, n, nil)
