@@ -1253,25 +1253,59 @@ func TestSyncVersion(t *testing.T) {
 	}
 }
 
-// TestSyncRotatedCA checks that the client trusts a new ca.crt without a restart.
-func TestSyncRotatedCA(t *testing.T) {
-	server := httptest.NewUnstartedServer(newFakeKubernetes())
-	server.Config.ErrorLog = log.New(io.Discard, "", 0)
-	server.StartTLS()
-	defer server.Close()
-	dir := t.TempDir()
+// podKubeClient returns the client of a pod in the cluster at address, and the directory of its
+// service account. Its ca.crt does not match any server.
+func podKubeClient(t *testing.T, address string) (kube *kubeClient, dir string) {
+	dir = t.TempDir()
 	oldCA, _ := writeCertificate(t, t.TempDir(), 1)
 	token := newFakeIssuer(t).sign(`{"sub": "system:serviceaccount:shop:sync"}`)
 	for name, content := range map[string]string{"ca.crt": text(t, oldCA), "namespace": "shop", "token": token} {
 		writeFile(t, filepath.Join(dir, name), content)
 	}
-	host, port, _ := net.SplitHostPort(server.Listener.Addr().String())
+	host, port, _ := net.SplitHostPort(address)
 	t.Setenv("KUBERNETES_SERVICE_HOST", host)
 	t.Setenv("KUBERNETES_SERVICE_PORT", port)
 	kube, err := newKubeClient(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
+	return kube, dir
+}
+
+// A slowTransport responds after a delay, as an API server with slow admission webhooks does.
+type slowTransport struct {
+	http.RoundTripper
+	delay time.Duration
+}
+
+func (s slowTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if !sleepContext(r.Context(), s.delay) {
+		return nil, r.Context().Err()
+	}
+	return s.RoundTripper.RoundTrip(r)
+}
+
+// TestSyncSlowWebhooks checks that a write may take as long as the API server allows, but no longer.
+func TestSyncSlowWebhooks(t *testing.T) {
+	kube, _ := podKubeClient(t, "127.0.0.1:1") // never dialed
+	synctest.Test(t, func(t *testing.T) {
+		for delay, succeeds := range map[time.Duration]bool{59 * time.Second: true, 2 * time.Minute: false} {
+			kube.http.Transport = slowTransport{newFakeKubernetes(), delay}
+			_, err := kube.createObject(t.Context(), kubeName{kubeSecret, "web"}, nil, kubeData{"A": "1"})
+			if (err == nil) != succeeds {
+				t.Errorf("a response after %v: got %v", delay, err)
+			}
+		}
+	})
+}
+
+// TestSyncRotatedCA checks that the client trusts a new ca.crt without a restart.
+func TestSyncRotatedCA(t *testing.T) {
+	server := httptest.NewUnstartedServer(newFakeKubernetes())
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	server.StartTLS()
+	defer server.Close()
+	kube, dir := podKubeClient(t, server.Listener.Addr().String())
 	if _, _, err := kube.listPods(t.Context()); err == nil || !strings.Contains(err.Error(), "certificate") {
 		t.Errorf("with another CA: got %v", err)
 	}

@@ -54,6 +54,10 @@ type kubeClient struct {
 	retryAt time.Time // from Retry-After; no request is sent earlier
 }
 
+// kubeTimeout is the API server's own limit for a request. Admission webhooks run one after another
+// within it, for 10 s each by default.
+const kubeTimeout = 60 * time.Second
+
 // newKubeClient returns a client for the cluster that this process runs in.
 func newKubeClient(dir string) (*kubeClient, error) {
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
@@ -92,7 +96,7 @@ func newKubeClient(dir string) (*kubeClient, error) {
 		// This transport uses no proxy, and no HTTP/2, which would reuse a dead connection.
 		Transport:     &http.Transport{DialTLSContext: dial},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Timeout:       failoverTimeout,
+		Timeout:       kubeTimeout,
 	}
 	return k, nil
 }
