@@ -360,6 +360,9 @@ func (p *envParser) parseUnquoted(name string) (value, errMsg string) {
 		line := p.consumeLine()
 		comment := commentIndex(line)
 		if comment >= 0 {
+			if strings.Contains(line[comment:], "\r") {
+				return "", msgCarriageReturn
+			}
 			b.WriteString(line[:comment])
 			inQuotes := strings.Count(line[:comment], `"`)%2 == 1
 			textFollows := comment+1 < len(line) && !isSpaceOrTab(line[comment+1])
@@ -495,6 +498,9 @@ func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 			rest := strings.Trim(p.consumeLine(), spaceChars)
 			if rest != "" && rest[0] != '#' {
 				return "", msgTextAfterQuote
+			}
+			if strings.Contains(rest, "\r") {
+				return "", msgCarriageReturn
 			}
 			return b.String(), ""
 		case strings.IndexByte(";&|<>()\r", c) >= 0:
