@@ -90,7 +90,7 @@ func BenchmarkImportExport(b *testing.B) {
 	for _, name := range formatNames {
 		text, err := renderDocument(fileFormat(name), values)
 		if fileFormat(name) == formatEnv {
-			text, err = exportNaming.render(values, false)
+			text, err = exportNaming.render(values, envQuote, false)
 		}
 		if err != nil {
 			b.Fatal(err)

@@ -187,13 +187,13 @@ func (n naming) variables(values map[string]typedValue) (variables map[string]st
 	return variables, notes, index.check()
 }
 
-// render returns settings as a .env file; see formatEnvFile. The error is a problem.
-func (n naming) render(values map[string]typedValue, plain bool) ([]byte, error) {
+// render returns settings as a .env file; see formatVariables. The error is a problem.
+func (n naming) render(values map[string]typedValue, quote func(string) string, plain bool) ([]byte, error) {
 	variables, _, err := n.variables(values)
 	if err != nil {
 		return nil, err
 	}
-	text, err := formatEnvFile(variables, plain)
+	text, err := formatVariables(variables, quote, plain)
 	return []byte(text), err
 }
 
@@ -248,16 +248,20 @@ const maxEnvFileSize = 16 << 20
 // and everything after it.
 const maxPlainLine = 64<<10 - 1
 
-// formatEnvFile renders variables as NAME=VALUE lines, with shell quoting unless plain is set. It
-// returns a 409 that lists the variables that cannot be written without quotes.
 func formatEnvFile(vars map[string]string, plain bool) (string, error) {
+	return formatVariables(vars, envQuote, plain)
+}
+
+// formatVariables renders variables as NAME=VALUE lines, which it quotes unless plain is set. It
+// returns a 409 that lists the variables that cannot be written without quotes.
+func formatVariables(vars map[string]string, quote func(string) string, plain bool) (string, error) {
 	var text strings.Builder
 	var multiline, tooLong []string
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		value := vars[name]
 		switch {
 		case !plain:
-			value = envQuote(value)
+			value = quote(value)
 		case strings.ContainsAny(value, "\r\n"):
 			multiline = append(multiline, truncate(name, 100))
 		case len(name)+len("=")+len(value) > maxPlainLine:

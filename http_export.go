@@ -23,7 +23,7 @@ import (
 // getEnvFile returns a namespace as NAME=VALUE lines.
 func (s *server) getEnvFile(c *request) error {
 	return s.sendRendered(c, formatEnv, func(values map[string]typedValue, _ renderLimit) ([]byte, error) {
-		return naming{own: c.query.Has("own"), roundTrip: true}.render(values, c.query.Has("plain"))
+		return naming{own: c.query.Has("own"), roundTrip: true}.render(values, shellQuote, c.query.Has("plain"))
 	})
 }
 
@@ -43,7 +43,7 @@ func (s *server) exportFile(c *request) error {
 	return s.sendRendered(c, format, func(values map[string]typedValue, limit renderLimit) ([]byte, error) {
 		delete(values, recipientsKey)
 		if format == formatEnv {
-			return exportNaming.render(values, false)
+			return exportNaming.render(values, envQuote, false)
 		}
 		return limit.render(format, values)
 	})

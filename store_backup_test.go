@@ -18,7 +18,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -452,8 +451,7 @@ func checkReleasedFormat(t *testing.T, archive string, moreChecks ...func(*testi
 			c := newCluster(t, 1)
 			n := c.nodes[0]
 			extractArchive(t, archive, c.dir)
-			// The release wrote multiline values in single quotes.
-			expected := regexp.MustCompile(`='([^'\n]*\n[^']*)'`).ReplaceAllString(text(t, filepath.Join(c.dir, "expected")), `="$1"`)
+			expected := text(t, filepath.Join(c.dir, "expected"))
 
 			var err error
 			switch mode {
