@@ -240,7 +240,7 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 	}
 	if c.wait == 0 {
 		if rolling != nil {
-			c.suggestWait(rolling[0])
+			suggestWait(rolling[0])
 		}
 		return nil
 	}

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -72,7 +73,8 @@ func (s *server) forecastLayer(c *request, cmd *command, diff []difference, l la
 			}
 		}
 		if l.Namespace == cmd.NS {
-			if own, err = v.forecastChanges(cmd, diff, l.GoodAt); err != nil {
+			own, err = v.forecastChanges(cmd, diff, l.GoodAt)
+			if err = cmp.Or(err, v.checkRestorable(cmd.NS, slices.Concat(earlier, own), l.GoodAt, cmd.Changes)); err != nil {
 				return err
 			}
 		}
@@ -97,7 +99,7 @@ func (s *server) forecastLayer(c *request, cmd *command, diff []difference, l la
 	return err
 }
 
-// forecastChanges is rollbackChanges for a write that has not been applied.
+// forecastChanges returns the changes that would undo a write that has not been applied.
 func (v *view) forecastChanges(cmd *command, diff []difference, good uint64) ([]change, error) {
 	if strings.HasPrefix(cmd.Comment, rollbackComment) {
 		return nil, keptRollback
@@ -113,5 +115,5 @@ func (v *view) forecastChanges(cmd *command, diff []difference, good uint64) ([]
 	if changes == nil {
 		return nil, keptError("it leaves every last good value as it is")
 	}
-	return changes, v.checkRestorable(cmd.NS, changes, good, cmd.Changes)
+	return changes, nil
 }

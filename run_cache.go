@@ -190,7 +190,7 @@ func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 func (l layer) isDeleted() bool { return l.ETag == "" && len(l.Entries)+len(l.Values) == 0 }
 
 func deletedLayerNote(ns string) string {
-	return fmt.Sprintf(`the layer %[1]s has been deleted, and supplies no settings; "confman log %[1]s" shows who deleted it`, ns)
+	return fmt.Sprintf(`the layer %[1]s has been deleted, so its settings are missing; "confman log %[1]s" shows who deleted it`, ns)
 }
 
 // storedValues returns all values by key, or by variable name if they came from an older cache.

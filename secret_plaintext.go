@@ -9,11 +9,13 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
 	"sync"
+	"time"
 )
 
 // variableNames returns the variable name of a key, and those of its spellings for .NET.
@@ -81,6 +83,9 @@ func (s *server) checkStaysEncrypted(c *request, cmd *command) error {
 		return nil
 	}
 	check := func(v *view) error {
+		if err := v.checkPendingReverts(cmd); err != nil {
+			return err
+		}
 		found := v.plaintextForSecrets(cmd.NS, cmd.Changes, nil)
 		if len(found) > 0 {
 			found = v.plaintextForSecrets(cmd.NS, v.withoutNoops(cmd.NS, cmd.Changes), nil)
@@ -99,6 +104,31 @@ func (s *server) checkStaysEncrypted(c *request, cmd *command) error {
 		return err
 	}
 	return s.store.view(check)
+}
+
+// checkPendingReverts refuses a secret if the revert of an earlier change would bring back plaintext
+// under another spelling. It must do so now, because replicas apply a revert without any check.
+func (v *view) checkPendingReverts(cmd *command) error {
+	if !slices.ContainsFunc(cmd.Changes, change.isSecret) {
+		return nil
+	}
+	isWritten, secrets := map[string]bool{}, variableIndex{}
+	for _, ch := range cmd.Changes {
+		if isWritten[ch.Key] = true; ch.isSecret() {
+			secrets.add(ch.Key)
+		}
+	}
+	for _, r := range v.activeReverts(0) {
+		for key, prior := range r.Keys {
+			isPlaintext := change{Value: prior.Value}.isPlaintext()
+			if r.Namespace == cmd.NS && isPlaintext && !isWritten[key] && secrets.find(key) != nil {
+				return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: fmt.Sprintf(
+					`nothing was changed, because KeepSecretsEncrypted refuses a secret whose variable is due to revert to `+
+						`the plaintext %s; run "confman keep %d" first`, truncate(key, 100), r.revision)}
+			}
+		}
+	}
+	return nil
 }
 
 // describeSecretKeys formats a result of plaintextForSecrets.
@@ -238,4 +268,29 @@ func (v *view) descendsFrom(r *record, rev uint64) bool {
 	}
 	ev := e.event() // each later event has added a version, unless one was a deletion
 	return ev.NewValue != nil && !isEncrypted(*ev.NewValue) && r.history.seq+ev.Version == e.history.seq+r.version
+}
+
+// wasExposed reports whether the secret in r has been restored from before its value was exposed,
+// so that its own label l cannot tell: another ciphertext of the value had a recipient who is not
+// wanted or a mark for rotation, or plaintext has taken its place meanwhile.
+func (v *view) wasExposed(ns string, r *record, l label, wanted []string) bool {
+	const maxEvents, maxSkew = 1000, time.Hour // a label has the time of its author's clock
+	if r.history.seq < 2 || l.setAt.IsZero() {
+		return false
+	}
+	wasPlaintext, count := false, 0
+	for e := range v.walkKeyBackward(ns, r.name(), revisionEnd(r.rev-1), nil) {
+		ev := e.event()
+		if at, _ := time.Parse(time.RFC3339, ev.Timestamp); count == maxEvents || at.Before(l.setAt.Add(-maxSkew)) {
+			break
+		}
+		count++
+		if (change{Value: ev.NewValue}).isPlaintext() {
+			wasPlaintext = true
+		} else if other := readLabel(*cmp.Or(ev.NewValue, new(""))); other.claimsSameValue(l) &&
+			(wasPlaintext || other.mustRotate || len(other.outside(wanted)) > 0) {
+			return true
+		}
+	}
+	return false
 }

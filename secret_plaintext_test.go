@@ -54,6 +54,12 @@ func TestKeepSecretsEncrypted(t *testing.T) {
 	n.put(t, "shop", "DB_PASSWORD", "plain")
 	s.wantExit(0, "", "secrets")
 
+	// A revert cannot be refused, so the secret that it would shadow is.
+	deletion := n.request(t, "PATCH", "/api/v1/config/shop?revert=1h", `{"DB_PASSWORD":null}`).header.Get("Confman-Revision")
+	s.wantExit(1, "four", "set shop -secret db/password", "confman keep "+deletion)
+	s.wantExit(0, "", "keep "+deletion)
+	s.wantExit(0, "four", "set shop -secret db/password")
+
 	// Of two concurrent writes, the plaintext either comes first or is refused.
 	var wg sync.WaitGroup
 	for i := range 20 {
