@@ -554,12 +554,12 @@ func (r recipientSet) encryptAll(values map[string]string, labels map[string]lab
 		if encrypted[name], err = encryptWithLabel(r.keys, l, values[name]); err != nil {
 			return nil, fmt.Errorf("cannot encrypt %s: %w", name, err)
 		}
-		if (typedValue{values[name], l.typ}).text() == "" {
+		if strings.TrimSpace(typedValue{values[name], l.typ}.text()) == "" {
 			empty = append(empty, name)
 		}
 	}
 	if empty != nil {
-		warnf("these secrets will be empty: %s", joinKeys(empty))
+		warnf("these secrets will be empty or blank: %s", joinKeys(empty))
 	}
 	if r.initial != "" {
 		encrypted[recipientsKey] = r.initial

@@ -148,11 +148,13 @@ func walkDotnet(values map[string]typedValue, visit func(key, name string, n doc
 }
 
 // withColons writes __ in keys as a colon, because .NET takes __ for a separator only in variables.
-// A key stays as it is if that would leave an empty level, or if another key holds its setting or
-// its place in the file. The latter are returned as duplicates.
+// A key stays as it is if it has a slash, as one from a nested file does, if that would leave an
+// empty level, or if another key holds its setting or its place in the file. The last are returned
+// as duplicates.
 func withColons(values map[string]typedValue) (written map[string]typedValue, duplicates []string) {
 	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(values)), func(key string) bool {
-		return !hasDotnetLevels(key) || slices.Contains(strings.Split(strings.ReplaceAll(nestedKey(key), ":", "/"), "/"), "")
+		return !hasDotnetLevels(key) || strings.Contains(key, "/") ||
+			slices.Contains(strings.Split(strings.ReplaceAll(nestedKey(key), ":", "/"), "/"), "")
 	})
 	if len(keys) == 0 {
 		return values, nil

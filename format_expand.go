@@ -147,11 +147,11 @@ func newExpander(values map[string]layerValue, maxValue int, allows func(layer i
 		if dotnetID(v.key) == dotnetID(key) { // the merge may have respelled it
 			names = append(names, v.key, envName(v.key))
 		}
-		for _, name := range names {
+		for i, name := range append(names, dotnetKey(key)) {
 			rank := 2*v.layer + 2
 			if name == key {
 				rank++
-			} else if isProtectedVariable(name) || !allows(v.layer, name) {
+			} else if i == len(names) || isProtectedVariable(name) || !allows(v.layer, name) {
 				rank = 1 // it would not override that variable
 			}
 			if rank > ranks[name] {

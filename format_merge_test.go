@@ -167,14 +167,14 @@ func TestMergeLayers(t *testing.T) {
 func TestDotnetFileSeparators(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct{ keys, want, ignored string }{
-		{"ConnectionStrings__Default = a; L/a__b.c = b", "ConnectionStrings:Default = a; L/a:b.c = b", ""},
+		{"ConnectionStrings__Default = a; L/a__b.c = b", "ConnectionStrings:Default = a; L/a__b.c = b", ""},
 		{"L/Min/Default = a; L__Min = b; H json [1]; H__1 = c", "L/Min/Default = a; L:Min = b; H json [1]; H:1 = c", ""},
 		{"__a = 1; a__ = 2; a____b = 3; c/__d = 4; a___b = 5", "__a = 1; a__ = 2; a____b = 3; c/__d = 4; a:_b = 5", ""},
 		{"db/host = a; Db__Host = b; Db__Port = c", "db/host = a; Db__Host = b; Db:Port = c", "Db__Host"},
 		{"H json [1]; H__0 = a", "", "H__0"},
 		{"a/b json {}; a__b = 1", "", "a__b"},
 		{"a:b/c = 1; a__b = 2", "", "a__b"},
-		{"a:b = 1; a__b/c = 2", "", "a__b/c"},
+		{"a:b = 1; a__b/c = 2", "", ""},
 		{"a:b__c = 1; a__b:c = 2", "", "a:b__c, a__b:c"},
 	} {
 		if tc.want == "" {
@@ -228,7 +228,7 @@ func TestColonsLoseNothing(t *testing.T) {
 			t.Fatalf("%v became %s: %v", values, text, errAfter)
 		}
 		for key := range written {
-			if hasDotnetLevels(key) != slices.Contains(duplicates, key) {
+			if isFlat := !strings.Contains(key, "/"); (isFlat && hasDotnetLevels(key)) != slices.Contains(duplicates, key) {
 				t.Fatalf("%v: got the key %s, and the duplicates %q", values, key, duplicates)
 			}
 		}

@@ -41,6 +41,9 @@ func TestExpandLayers(t *testing.T) {
 		{layers: "U = ${DB_HOST}; db/host = 1 | db = 2", flags: "a.json", phrase: "missing setting"},
 		{layers: "U = ${DB_HOST} ${Db__Host}; Db/Host = dev | Db__Host = prod", flags: "dotnet", want: "prod prod"},
 		{layers: "U = ${DB_HOST}; Db/Host = dev | db:host = prod", flags: "appsettings.json", want: "prod"},
+		{layers: "U = ${Db__Host:-none}; Db/Host = dev", flags: "dotnet", want: "dev"},
+		{layers: "Db/Host = 1 | Db__Host = 2; U = ${Db__Host} | Db/Host = 3", flags: "dotnet", want: "3"},
+		{layers: "U = ${Db__Host}; Db__Host = 1 | Db/Port = 2", want: "1"},
 		{layers: "U = ${NO} | U = 1", want: "1"},
 
 		// Types.
@@ -109,7 +112,7 @@ func TestExpandSameOutput(t *testing.T) {
 // missing name, and do not blame a layer for a reference that another one satisfies.
 func TestExpandReasons(t *testing.T) {
 	t.Parallel()
-	const missing, other = "cannot expand U: it refers to a missing setting", "cannot expand a value of another layer"
+	const missing, other = "cannot expand U: it refers to a missing setting", "cannot expand a value of another layer, which the instance's log names"
 	for _, tc := range []struct {
 		current, latest string
 		want            []string
@@ -160,7 +163,7 @@ func TestRunExpandRollsBack(t *testing.T) {
 	n.waitForRollout(t, prod, rolloutComplete, 1)
 
 	s.mustFailRollout("rolled back in revision", "rm", prod, "NUMBER")
-	if e := n.lastEvent(t, prod); !strings.HasSuffix(e.Comment, "cannot expand a value of another layer") || n.get(t, prod, "NUMBER").Value != "2" {
+	if e := n.lastEvent(t, prod); !strings.Contains(e.Comment, "cannot expand a value of another layer") || n.get(t, prod, "NUMBER").Value != "2" {
 		t.Errorf("got %+v, want a rollback that names no key of %s", e, base)
 	}
 	svc.waitForStderr("cannot expand LEVEL: it refers to a missing setting (NUMBER)")

@@ -341,7 +341,7 @@ func (ls layers) invalidReason(index int) string {
 	if e, ok := errors.AsType[expandError](err); ok && e.layer == index {
 		return e.summary()
 	} else if ok {
-		return "cannot expand a value of another layer"
+		return "cannot expand a value of another layer, which the instance's log names"
 	}
 	own := ls[index] // without what later layers override
 	own.decrypted, own.keys = ls[index:index+1].env(), maps.Clone(own.keys)

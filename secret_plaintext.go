@@ -163,7 +163,8 @@ func (v *view) skipDeclassified(past reference, changes []change, extras *respon
 
 // restoreAsSecretAdvice explains how to give a secret the plaintext value that key had in the past.
 func restoreAsSecretAdvice(past reference, key, secret string) string {
-	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s"`,
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s", `+
+		"and then rotate it, because every reader can see that value",
 		past, shellArgs(key), past.ns, shellArgs(secret))
 }
 
