@@ -75,6 +75,10 @@ func TestConsoleShowsRollout(t *testing.T) {
 	p.visit("#/")
 	p.waitText("Locked out", ".activity")
 	p.waitGone("running")
+	p.visit("#/" + ns + "/OTHER")
+	p.fill("Value", "1")
+	p.review()
+	p.waitText("API key shop no longer has access", "#impact")
 }
 
 // TestConsoleStoppedRollouts checks on a phone that a notice leads with the leader's conclusion, and
@@ -124,4 +128,23 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 	p.visit("#/")
 	p.waitText("Paused", ".activity")
 	p.waitText("Rollout failed", ".activity")
+}
+
+// TestConsoleDeletedLayer checks that the instances of a deleted namespace stay visible, and that the
+// offer to restore it follows the validation rules.
+func TestConsoleDeletedLayer(t *testing.T) {
+	t.Parallel()
+	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	n.put(t, ns, "LEVEL", "1")
+	startRolling(t, n.addKey(t, ns, "app", ns), n, ns)
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	newShell(t, adminKey, n).wantExit(0, "", "rm -y "+ns)
+	p := b.openSignedIn(n, adminKey, "")
+	p.allowErrors("422")
+	p.waitText("Rollout failed in shop.", "#failures")
+	p.visit("#/-/applications/" + ns)
+	p.waitText("Restore the last good settings", ".rollout")
+	p.waitText("sh@", ".rollout tbody")
+	n.patch(t, "rules", `{"RULES_FOR":"shop","LEVEL":"2|3"}`)
+	p.waitText("cannot be restored: LEVEL must be", ".rollout")
 }

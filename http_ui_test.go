@@ -607,6 +607,7 @@ func TestConsoleRollout(t *testing.T) {
 	bo.waitGone("Duration")
 	bo.confirm()
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2", "COLOR": "red"})
+	mustContain(t, n.lastEvent(t, ns).Comment, rollbackComment)
 	p.call(p.session, "Page.bringToFront", nil)
 	p.waitFor(`!$('failures')`)
 }
@@ -664,7 +665,8 @@ func TestConsoleRollingGroups(t *testing.T) {
 	p.click("Details")
 	p.waitText(fmt.Sprintf("Revision @%d of as-reader by ops@test changed LEVEL, OTHER.", failed), "#failures")
 	limited := b.openSignedIn(n, c.putAPIKey("limited", `{"role":"admin","namespaces":["common"]}`), "")
-	limited.waitText("Rollout failed in common.", "#failures")
+	limited.waitText("Rollout to sh failed. The change is in a layer that you cannot read.", "#failures")
+	limited.waitFor(`!$('main').innerText.includes('Rollout failed')`)
 	limited.click("Details")
 	limited.waitFor(`!/Revision|LEVEL|Restore/.test($('failures').innerText) && document.querySelectorAll('.failure').length === 1`)
 	n.put(t, "as-reader", "LEVEL", "3")
@@ -1165,7 +1167,8 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.waitText("stops working immediately")
 	p.waitText("shop-dev", "#reads")
 	p.evalString(`(realFetch => { window.fetch = async (url, init) => { if (init?.method === 'DELETE') await realFetch(url, init); return realFetch(url, init) } })(fetch), 0`)
-	p.confirm()
+	p.click("Revoke")
+	p.waitText("Revoked API key web", "#toast")
 	p.waitGone("web admin")
 	c.waitKeyKnown(key, false)
 
@@ -1532,7 +1535,7 @@ func TestConsoleOffboarding(t *testing.T) {
 	p.waitGone("TOKEN re-encrypted")
 	p.click("revisions, ")
 	p.waitText("TOKEN re-encrypted (unverified) AGE_RECIPIENTS removed ana", ".folded")
-	p.waitFor(`!document.querySelector('.fold').innerText.includes('age1')`)
+	p.waitFor(`document.querySelector('.fold').innerText.match(/age1/g).length === 1`) // the deleted name
 
 	// Restoring an old secret warns only if that changes who can decrypt it, or nobody can tell.
 	restore := func(revision uint64, want string) {

@@ -9,7 +9,7 @@ import {batchRequest, send, getAll} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
-import {isValidNamespace, recipientsKey} from './services.js'
+import {isValidNamespace, recipientsKey, rollbackComment} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -188,7 +188,7 @@ export function restore(ref, keys) {
 /** @param {import('./verdict.js').Layer} layer */
 export const restoreLastGood = async layer => reviewBatch(layer.namespace, {
   title: ['Restore the last good settings of ', mono(layer.namespace)],
-  input: {comment: `Restore the last good settings after revision ${changesOf(layer)[0].revision} failed`},
+  input: {comment: `${rollbackComment}revision ${changesOf(layer)[0].revision} failed`},
   request: await lastGoodRequest(layer),
   isRecovery: true,
   isPermanent: true, // a revert would store the bad values again

@@ -1,9 +1,9 @@
 // The instances that use a namespace: the rollout of each -rolling group, and all other instances.
 
 import {noAccess, namespaceHeader, rollbackLine} from './tables.js'
-import {failureDetails} from './failures.js'
-import {changeLines, conclusionOf, describeProgress, isStopped, memberTones, progressBar, stateBadge,
-  toneOf} from './verdict.js'
+import {failureDetails, pollFailures} from './failures.js'
+import {changeLines, conclusionOf, describeLockOut, describeProgress, isStopped, memberTones, progressBar,
+  stateBadge, toneOf} from './verdict.js'
 import {loadInstances, isMemberOf, withDistinctNames} from './programs.js'
 import {ignoreOutage} from './store.js'
 import {badge, callout, codeBlock, emptyState, recordCell, recordTable, revisionLink} from './components.js'
@@ -53,8 +53,7 @@ function instanceTable(ns, label) {
 function groupSummary(group) {
   const {state, actor, command, layers} = group
   const conclusion = isStopped(group) ? conclusionOf(group)
-    : state === 'locked-out' ? `API key ${actor} no longer has access, so its instances of ${command} may still run ` +
-      'old settings. Restart them with a valid one.'
+    : state === 'locked-out' ? describeLockOut(group) + ' Restart them with a valid one.'
     : describeProgress(group) + '.'
   return [
     h('div.row', h('h2.mono', command), stateBadge(state), h('span.grow'),
@@ -90,7 +89,19 @@ export async function applicationsView(route, signal) {
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
     codeBlock(runCommand(ns))))
-  let instances = await loadInstances(ns)
+  let instances = {items: [], groups: [], lockedOut: []}
+
+  async function load() {
+    const next = await loadInstances(ns), {groups, lockedOut} = instances
+    const stoppedOf = groups => groups.filter(isStopped).map(({state}) => state).join()
+    instances = next.known === false ? {...next, groups, lockedOut} : next // a new leader has no verdicts yet
+    if (stoppedOf(groups) !== stoppedOf(instances.groups)) pollFailures() // so that the notice agrees
+    draw()
+    patch(warning,
+      next.known === false && groups.length > 0 && callout('warning', 'Waiting for the leader to report on rollouts.'),
+      next.unreadNodes &&
+        callout('warning', `Instances connected to ${next.unreadNodes.join(', ')} could not be listed.`))
+  }
 
   function draw() {
     const groups = [...instances.groups, ...instances.lockedOut.map(group => ({...group, state: 'locked-out'}))]
@@ -111,26 +122,18 @@ export async function applicationsView(route, signal) {
     empty.hidden = groups.length + rest.length > 0
   }
 
-  const drawWarning = () => patch(warning, instances.unreadNodes &&
-    callout('warning', `Instances connected to ${instances.unreadNodes.join(', ')} could not be listed.`))
-
   async function poll() {
     const pause = () => sleep(instances.groups.some(({state}) => state === 'in-progress') ? 1000 : 2000)
     for (await pause(); !signal.aborted; await pause()) {
       if (document.hidden) continue
-      try {
-        instances = await loadInstances(ns)
-        draw()
-        drawWarning()
-      } catch (error) {
+      await load().catch(error => {
         ignoreOutage(error)
         patch(warning, callout('warning', `This list may be out of date: ${error.detail}.`))
-      }
+      })
     }
   }
+  await load()
   on('failures', draw, signal)
-  draw()
-  drawWarning()
   poll()
   return {
     title: 'Applications of ' + ns,

@@ -238,6 +238,7 @@ export function toast(...content) {
 export function lastingToast(...content) {
   const element = h('div.toast', h('span', content), dismissButton('Dismiss outcome', () => element.remove()))
   $('outcomes').append(element)
+  return element
 }
 
 /** Shows an error where the user is looking: in the open dialog, or else as a toast. */

@@ -63,7 +63,7 @@ export const pollFailures = coalesce(async () => {
     ...await failuresOfReports(outside(groups, reports.filter(({state}) => state === 'failed'))),
   ]
   // One change can break several applications.
-  const subjectOf = failure => JSON.stringify([failure.state, conclusionOf(failure),
+  const subjectOf = failure => JSON.stringify([failure.state, failure.hiddenChanges && failure.command,
     concernedLayers(failure).map(layer => [layer.namespace, changesOf(layer).map(({revision}) => revision)])])
   all.sort((a, b) => a.state.localeCompare(b.state)) // failed before paused
   state.failures = [...Map.groupBy(all, subjectOf).values()].map(same =>
@@ -82,8 +82,11 @@ export const lastRollbackIn = ns => state.rollouts.rollbacks.findLast(({namespac
 export const namespacesOf = failure => concernedLayers(failure).map(({namespace}) => namespace)
 
 /** Renders what the reader of a failure must know first. @param {Verdict} failure */
-export const failureConclusion = failure =>
-  [h('b', `Rollout ${failure.state} in ${namespacesOf(failure).join(', ')}.`), ' ', conclusionOf(failure)]
+export function failureConclusion(failure) {
+  const {state, command} = failure, where = namespacesOf(failure).join(', ')
+  const title = where ? `Rollout ${state} in ${where}.` : `Rollout to ${command} ${state}.`
+  return [h('b', title), ' ', conclusionOf(failure)]
+}
 
 /**
  * Builds the request that returns the keys of a failed change to their last good values. If they
@@ -98,26 +101,29 @@ export async function lastGoodRequest(layer) {
   return {method: 'PUT', path, query: {from, key: keys.length < differing.length ? keys : []}}
 }
 
-/** Returns why that request would not work, according to a dry run, or ''. */
+/** Returns why a dry run of that request fails: '' if it succeeds, and null if it has no effect. */
 async function whyNotRestorable(layer) {
   try {
     const request = await lastGoodRequest(layer)
     const {body} = await send({...request, query: {...request.query, 'dry-run': true}}, quiet)
     const skipped = findNote(body, 'plaintext-skipped')?.keys
     return skipped ? `${skipped.slice(0, 5).join(', ')} would revert to plaintext, so enter the old value as a secret`
-      : body.items.length ? '' : body.notes?.[0] ?? 'nothing differs from them'
+      : body.items.length ? '' : body.notes?.[0] ?? null
   } catch (error) {
     if (![404, 409, 410, 413, 422].includes(error.status)) throw error
     return error.detail
   }
 }
 
-// Why a dry run of a restore has failed, by namespace@revision. It is '' if the restore works, and
-// null until that is known.
-const obstacles = new Map()
+// The results of whyNotRestorable by namespace@revision. Any change outdates them, because it may be
+// one to a validation rule.
+const dryRuns = new Map()
 on('changes', events => {
   const changed = new Set(events.map(({namespace}) => namespace))
-  for (const ref of obstacles.keys()) if (changed.has(ref.split('@')[0])) obstacles.delete(ref)
+  for (const [ref, dryRun] of dryRuns) {
+    if (changed.has(ref.split('@')[0])) dryRuns.delete(ref)
+    else dryRun.isOutdated = true
+  }
 })
 
 /**
@@ -126,14 +132,16 @@ on('changes', events => {
  */
 function restoreOffer(layer, namesNamespace) {
   const {namespace, goodAt} = layer, ref = `${namespace}@${goodAt}`
-  if (!obstacles.has(ref)) {
-    obstacles.set(ref, null)
+  if (!dryRuns.has(ref)) dryRuns.set(ref, {obstacle: null, isOutdated: true, at: 0})
+  const dryRun = dryRuns.get(ref), {obstacle} = dryRun
+  if (dryRun.isOutdated && Date.now() - dryRun.at > 3000) {
+    Object.assign(dryRun, {isOutdated: false, at: Date.now()})
     whyNotRestorable(layer).then(obstacle => {
-      if (obstacles.has(ref)) obstacles.set(ref, obstacle)
+      dryRun.obstacle = obstacle
       emit('failures')
-    }, () => obstacles.delete(ref)) // the next poll tries again
+    }, () => { dryRun.isOutdated = true }) // a later poll tries again
   }
-  const label = 'Restore the last good settings', full = `${label} of ${namespace}`, obstacle = obstacles.get(ref)
+  const label = 'Restore the last good settings', full = `${label} of ${namespace}`
   if (obstacle === null) return null
   if (obstacle) return h('p', `The last good settings of ${namespace} cannot be restored: ${obstacle}.`)
   return button(namesNamespace ? full : label, () => emit('restore', layer),

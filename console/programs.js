@@ -9,7 +9,8 @@ import {state} from './state.js'
  * listed (unreadNodes). It throws if the request fails.
  */
 async function loadPrograms(ns) {
-  return (await send({path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}, quiet)).body
+  const request = {path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}
+  return (await send(request, quiet).catch(ifMissing(null)))?.body ?? {items: []}
 }
 
 /**
@@ -33,7 +34,8 @@ export const outside = (groups, reports) => reports.filter(report => !groups.som
  * whose last reports outlive their API key.
  */
 export async function loadInstances(ns, revision) {
-  if (!state.namespaces.has(ns)) return {items: [], groups: [], others: [], lockedOut: []}
+  const isInUse = state.instances.has(ns) || state.rollouts.items.some(group => layerOf(group, ns)) // even if deleted
+  if (!state.namespaces.has(ns) && !isInUse) return {items: [], groups: [], others: [], lockedOut: []}
   const [list, {items: groups, lockedOut, known, replacedIn}] =
     await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])
   const items = outside(lockedOut, list.items)

@@ -5,7 +5,7 @@ import {loadInstances, listNames, layerOf, isMemberOf, outside} from './programs
 import {tally, isAwaited} from './rollout.js'
 import {quiet, configPath, send} from './api.js'
 import {revisionLink, toast, lastingToast, toastDuration} from './components.js'
-import {state} from './state.js'
+import {state, on} from './state.js'
 import {rollbackComment} from './services.js'
 import {count} from './format.js'
 import {$, fill, sleep} from './dom.js'
@@ -133,9 +133,15 @@ async function settle(change, failure) {
 async function announce({ns, revision}, {reason, rolledBackIn}, outcome) {
   await pollFailures()
   const subject = ['Revision ', revisionLink(ns, revision), ` of ${ns} failed`]
-  const line = $('rollback'), showsRollback = state.route.ns === ns && line?.checkVisibility({visibilityProperty: true})
   if (rolledBackIn) {
-    if (!showsRollback) lastingToast(subject, '. ', rolledBack(ns, rolledBackIn))
+    const element = lastingToast(subject, '. ', rolledBack(ns, rolledBackIn)), shown = new AbortController()
+    const yieldToPage = () => setTimeout(() => { // once the side panel has opened or closed
+      if (state.route.ns !== ns || !$('rollback')?.checkVisibility({visibilityProperty: true})) return
+      element.remove()
+      shown.abort()
+    })
+    on('route', yieldToPage, shown.signal)
+    yieldToPage()
   } else if (outcome || !failuresIn(ns).length) {
     lastingToast(subject, `, ${reason}. `, outcome || 'It was not rolled back.')
   }

@@ -2,7 +2,7 @@
 
 import {trackRollout} from './progress.js'
 import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
-import {changeLines, changesOf, describeProgress, toneOf} from './verdict.js'
+import {changeLines, changesOf, describeLockOut, describeProgress, toneOf} from './verdict.js'
 import {loadInstances, describeImpact, lacksRollback} from './programs.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, settingName, lastRuleHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
@@ -65,8 +65,11 @@ const encryptsPlaintext = ({from, to}) => from && to && !isSealed(from.value) &&
 /** Renders what a dry run has said about a rollback by the leader. */
 function describeForecasts(forecasts) {
   return [...Map.groupBy(forecasts, ({reason}) => reason)].map(([reason, same]) => {
-    const commands = [...new Set(same.map(({command}) => command))].join(' or ')
-    return same[0].rollsBack ? h('p.hint', `This change is rolled back automatically if ${commands} fails.`)
+    const nameOf = ({command, actor}) => forecasts.length > 1 ? `${command} (API key ${actor})` : command
+    const commands = [...new Set(same.map(nameOf))].join(' or ')
+    return same[0].rollsBack
+      ? h('p.hint', `This change is rolled back automatically if ${commands} fails. `,
+        'If an instance exits or disappears instead, the rollout pauses until another starts.')
       : h('p.hint.warning', `The leader will not roll this change back if ${commands} fails, because ${reason}.`)
   })
 }
@@ -88,7 +91,7 @@ function rolloutSection({ns, rows = [], request, isRecovery}, input) {
   const offer = h('div', {hidden: true}, h('label.inline', guard, 'Roll back if it fails'),
     h('p.hint', 'Keep this tab open until the rollout is complete. Instances that run with ', mono('-rolling'),
       ' and an API key with the role app need no tab.'))
-  const none = {items: [], groups: [], others: []}
+  const none = {items: [], groups: [], others: [], lockedOut: []}
   const loaded = rows.length ? loadInstances(ns).catch(() => none) : Promise.resolve(none)
   let before = none, forecasts = []
 
@@ -100,7 +103,8 @@ function rolloutSection({ns, rows = [], request, isRecovery}, input) {
         callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
       before.groups.filter(isOpen).map(describeOpenRollout),
     ])
-    patch(impact, h('p.hint', describeImpact(before)), describeForecasts(forecasts))
+    patch(impact, h('p.hint', describeImpact(before)), describeForecasts(forecasts),
+      before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
     // While a failure stands, another one would say nothing about this change.
     offer.hidden = standing.length > 0 || !!isRecovery || rows.some(encryptsPlaintext) || !lacksRollback(before, ns)
   }

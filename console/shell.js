@@ -81,7 +81,7 @@ function failureNotice(failures) {
   const conclusion = isSingle ? failureConclusion(failures[0])
     : [h('b', `${count(failures.length, 'rollout')} have stopped:`), ` ${tallies}.`]
   const details = failure => {
-    const [ns] = namespacesOf(failure)
+    const [ns = failure.layers[0].namespace] = namespacesOf(failure)
     const link = linkButton('Applications', viewHref('applications', ns),
       {kind: 'small', 'aria-label': 'Applications of ' + ns})
     return h('div.failure', {class: toneOf(failure.state)}, !isSingle && h('p', failureConclusion(failure)),

@@ -1,6 +1,7 @@
 // Puts the leader's verdict on a group into words and a progress bar. It decides nothing.
 
 import {badge, revisionLink} from './components.js'
+import {recipientsKey} from './services.js'
 import {ago, count, mono, number} from './format.js'
 import {h} from './dom.js'
 
@@ -22,6 +23,7 @@ import {h} from './dom.js'
  * @property {string} [cause]   the code for reason
  * @property {string} [reason]  if paused or failed
  * @property {string} [kept]    why the leader did not roll the change back
+ * @property {boolean} [hiddenChanges]  whether a layer that the user cannot read has changed
  * @property {number} [size]
  * @property {{id: string, name: string, state: string}[]} [members]  the first ones
  * @property {Record<string, number>} [tally]  of all members, by state
@@ -56,8 +58,14 @@ const causes = {
 }
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
-const meaningOf = ({cause, kept, size}) => cause === 'rejected' && !kept && size > 0
-  ? ['The change is being rolled back.', false] : causes[cause] ?? ['An instance needs attention.', true]
+function meaningOf(verdict) {
+  const {cause, kept, size, layers} = verdict, hasChanges = layers.some(layer => changesOf(layer).length)
+  if (cause === 'rejected' && !concernedLayers(verdict).length) {
+    return ['The change is in a layer that you cannot read.', false]
+  }
+  if (cause === 'rejected' && !kept && size > 0) return ['The leader is trying to roll the change back.', false]
+  return causes[cause] ?? [hasChanges ? 'A change may be the cause.' : 'An instance needs attention.', true]
+}
 
 export const conclusionOf = verdict => meaningOf(verdict)[0]
 export const mayBlameChange = verdict => meaningOf(verdict)[1]
@@ -65,17 +73,19 @@ export const mayBlameChange = verdict => meaningOf(verdict)[1]
 /** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
 export const changesOf = ({failed, changes}) => failed ?? changes ?? []
 
-/** Returns the layers that have changed, or all if the user can read none of those. @param {Verdict} verdict */
-export function concernedLayers({layers}) {
+/** Returns the readable layers that have changed, or all if no layer has. @param {Verdict} verdict */
+export function concernedLayers({layers, hiddenChanges}) {
   const changed = layers.filter(layer => changesOf(layer).length)
-  return changed.length ? changed : layers
+  return changed.length || hiddenChanges ? changed : layers
 }
 
 /** Renders a line for each change of a verdict. @param {Verdict} verdict */
-export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys}) =>
-  h('p', 'Revision ', revisionLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
+export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys: all}) => {
+  const keys = all.length > 1 ? all.filter(key => key !== recipientsKey) : all
+  return h('p', 'Revision ', revisionLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
     ' by ', h('b', actor), ' changed ', mono(keys.slice(0, 5).join(', ')),
-    keys.length > 5 && ` and ${count(keys.length - 5, 'other key')}`, '.')))
+    keys.length > 5 && ` and ${count(keys.length - 5, 'other key')}`, '.')
+}))
 
 /** Renders why a rollout has stopped. @param {Verdict} verdict */
 export function reasonLines({actor, cause, reason, kept, layers}) {
@@ -88,7 +98,7 @@ export function reasonLines({actor, cause, reason, kept, layers}) {
 
 /** Describes how far a rollout has got. @param {Verdict} verdict */
 export const describeProgress = ({size, tally: {passed = 0} = {}}) =>
-  `${number(passed)} of ${count(size, 'instance')} ${passed === 1 ? 'has' : 'have'} passed`
+  `${number(passed)} of ${count(size, 'instance')} ${passed === 1 || size === 1 ? 'has' : 'have'} passed`
 
 /** Renders a segment for each member, or for each state if the list is incomplete. @param {Verdict} verdict */
 export function progressBar({members = [], tally = {}, size}) {
@@ -110,3 +120,7 @@ export function progressBar({members = [], tally = {}, size}) {
 export const describeRollback = ({namespace, revision, time, reason}) => [
   h('b', 'A change was rolled back'), ' in ', revisionLink(namespace, revision), ' ', ago(time), `, because ${reason}.`,
 ]
+
+/** @param {Verdict} verdict */
+export const describeLockOut = ({actor, command}) =>
+  `API key ${actor} no longer has access, so its instances of ${command} may still run old settings.`
