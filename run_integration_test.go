@@ -1013,7 +1013,7 @@ func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	if resp := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); resp.status != http.StatusNoContent {
 		t.Fatalf("deleting the namespace: got %v, want 204", resp)
 	}
-	if out := s.mustRun("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
+	if out := s.wantExit(0, "", "run run-layers-common,run-layers-shop -- printenv LEVEL", "has been deleted"); out != "common\n" {
 		t.Errorf("with a deleted namespace: got LEVEL %q, want common", out)
 	}
 	n.put(t, "run-layers-shop", "LEVEL", "again")

@@ -55,7 +55,7 @@ export function isReencryption(before, after) {
 /** Reports whether an audit event may have changed who can decrypt the secrets of ns, or their names. */
 export const affectsRecipients = (ns, {namespace}) => namespace === namesNamespace || namespace === ns
 
-/** Starts the comment of a rollback, whoever has made it. */
+/** Starts the comment of a rollback, by the leader or by a user. */
 export const rollbackComment = 'Rolled back: '
 
 /** Counts the settings of a listed namespace, without its recipients. */
