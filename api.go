@@ -44,7 +44,7 @@ const (
 )
 
 // rulesKey marks a rule namespace. Its value lists the namespaces that the rules apply to. See
-// http_rules.go.
+// write_rules.go.
 const rulesKey = "RULES_FOR"
 
 // typeNamePattern matches a valid name for the type of a value.

@@ -626,7 +626,7 @@ func (s *server) revisionParam(c *request, name string, fallback uint64) (uint64
 // is not in the audit log will never be applied.
 func (s *server) awaitAuditLog(c *request) (freshness, error) {
 	if c.query.Has("consistent") {
-		if err := s.awaitReadIndex(c, withBarrier); err != nil {
+		if err := s.awaitReadIndex(c.r.Context(), withBarrier); err != nil {
 			return freshness{}, err
 		}
 	}

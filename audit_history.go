@@ -316,7 +316,9 @@ func (s *server) undo(c *request) error {
 		return errBadRequest.quotef("undo must be a revision such as 32, not %q; to restore a point in time, use from=%s@WHEN",
 			truncate(c.query.Get("undo"), 40), c.ns)
 	}
-	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+	w := c.newWrite()
+	w.origin = restoredIn(c.ns)
+	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {
 		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return nil, extras, err
 		}
@@ -405,7 +407,7 @@ func (s *server) copyFrom(c *request) error {
 		return err
 	}
 	current, desired := nsRevision{c.ns, latestRevision}, nsRevision{source.ns, rev}
-	keys := c.opts.keys
+	keys := c.query["key"]
 	var overrides map[string]*string
 	var unread map[string]jsontext.Value // PUT accepts any body, and uses none
 	if prune {
@@ -416,7 +418,9 @@ func (s *server) copyFrom(c *request) error {
 		}
 	}
 
-	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+	w := c.newWrite()
+	w.origin = valueOrigin{ns: source.ns, overrides: overrides, isRestore: source.ns == c.ns && !c.hasBody()}
+	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {
 		if err := v.checkCopySource(source, keys, c.ns); err != nil {
 			return nil, extras, err
 		}

@@ -137,21 +137,22 @@ func (x revertIndex) remove(r *revert) {
 // checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
 // plaintext. Clients would then store the key's next value unencrypted. Without KeepSecretsEncrypted,
 // a rollback is exempt: it stores no new secret, and someone has chosen to make the key plaintext.
-func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
-	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || c.isRollback() && !s.cfg.KeepSecretsEncrypted {
+func (s *server) checkTemporarySecrets(p *pendingWrite) error {
+	cmd := p.cmd
+	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || p.origin.isRestore && !s.cfg.KeepSecretsEncrypted {
 		return nil
 	}
-	if err := s.awaitReadIndex(c, noBarrier); err != nil {
+	if err := s.awaitReadIndex(p.ctx, noBarrier); err != nil {
 		return err
 	}
 	return s.store.view(func(v *view) error {
-		p := v.plan(cmd, v.namespace(cmd.NS))
-		if p.err != nil { // the command reports this error itself
+		plan := v.plan(cmd, v.namespace(cmd.NS))
+		if plan.err != nil { // the command reports this error itself
 			return nil
 		}
 		var written, restored []change
 		cache := revertCache{}
-		for _, w := range p.writes {
+		for _, w := range plan.writes {
 			old := v.permanentValue(w.Key, v.priorValue(cmd.NS, w), cache)
 			written, restored = append(written, w.change), append(restored, change{w.Key, old.Value, old.Type})
 		}
@@ -161,11 +162,6 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 		}
 		return nil
 	})
-}
-
-// isRollback reports whether the request only restores past values of its own namespace.
-func (c *request) isRollback() bool {
-	return c.opts.isUndo || c.opts.source == c.ns && !c.hasBody()
 }
 
 // addRevert schedules the rollback of writes. It must be called before they are applied.
@@ -373,7 +369,7 @@ func (s *server) cancelRevert(c *request) error {
 	if err != nil {
 		return errBadRequest.quotef("invalid revision %q; GET /api/v1/reverts lists the pending reverts", truncate(arg, 40))
 	}
-	if err := s.awaitReadIndex(c, noBarrier); err != nil {
+	if err := s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 		return err
 	}
 	active, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })
@@ -390,7 +386,7 @@ func (s *server) cancelRevert(c *request) error {
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
-	if _, err := s.propose(c, &command{Op: opKeep, NS: ns, Revert: rev}); err != nil {
+	if _, err := c.propose(c.newWrite(), &command{Op: opKeep, NS: ns, Revert: rev}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)

@@ -118,7 +118,7 @@ func (a *authenticator) loginCallback(c *request) error {
 		return c.rateLimited("too many failed logins from this address; try again in a minute")
 	}
 	// Access may have just been granted through another node.
-	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+	if err := c.s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 		return err
 	}
 	a.loadKeys()
@@ -216,10 +216,6 @@ func (a *authenticator) redeemCode(c *request) error {
 	}
 
 	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, login.loginProof}, "key")
-	if c.opts.comment == "" {
-		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
-		c.opts.comment = "signed in with " + login.Issuer
-	}
 	if err := a.storeLogin(c, login, hashKey(key)); err != nil {
 		return err
 	}

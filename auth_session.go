@@ -6,6 +6,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"maps"
@@ -184,7 +185,10 @@ func (a *authenticator) storeLogin(c *request, login loginResult, digest string)
 	if err != nil {
 		return err
 	}
-	_, err = c.s.propose(c, &command{Op: opLogin, KeyName: login.Name, NewKey: next})
+	w := c.newWrite()
+	// The web UI of released versions matches this prefix in the audit log. Do not reword it.
+	w.comment = cmp.Or(w.comment, "signed in with "+login.Issuer)
+	_, err = c.propose(w, &command{Op: opLogin, KeyName: login.Name, NewKey: next})
 	return err
 }
 
@@ -211,8 +215,9 @@ func (a *authenticator) refuseLogin(c *request, login loginResult) error {
 
 	if login.isFor(user) {
 		user.User.Matched = nil
-		c.opts.comment = "refused at sign-in with " + login.Issuer
-		if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
+		w := c.newWrite()
+		w.comment = "refused at sign-in with " + login.Issuer
+		if _, err := c.propose(w, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 			return err
 		}
 	}
@@ -294,8 +299,9 @@ func (a *authenticator) signOut(c *request) error {
 		return errLoginExpired
 	}
 	user.setSessions(slices.DeleteFunc(user.Old, isOwn), time.Now())
-	c.opts.comment = signOutComment
-	if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
+	w := c.newWrite()
+	w.comment = signOutComment
+	if _, err := c.propose(w, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)

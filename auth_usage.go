@@ -38,7 +38,7 @@ const (
 
 // markRouteRead marks the namespace in the path, if the response will carry its values.
 func (c *request) markRouteRead() {
-	if c.route.exposes == pathValues && !c.query.Has("omit-values") || c.route.exposes == dryRunValues && c.opts.dryRun {
+	if c.route.exposes == pathValues && !c.query.Has("omit-values") || c.route.exposes == dryRunValues && c.query.Has("dry-run") {
 		c.markRead(c.ns)
 	}
 }

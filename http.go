@@ -20,13 +20,13 @@
 //
 //	input                                    status   guard
 //	an ambiguous path                        400      checkPath
-//	an oversized request                     413      request.readBody, server.propose
+//	an oversized request                     413      request.readBody, server.prepareChanges
 //	repeated bad API keys or failed logins   429      rateLimiter
 //	too many long polls and streams          429      server.acquireWatchSlot
 //	too many concurrent backups              429      server.getBackup
 //	a read on a partitioned node             503      request.checkStaleness
 //	a write that its sender has abandoned    503      request.deadline
-//	a write that does not fit on the disks   507      server.propose
+//	a write that does not fit on the disks   507      server.checkDiskSpace
 //	slow clients, or too many                waits    newHTTPServer, serveNode
 
 package main
@@ -396,7 +396,6 @@ type request struct {
 	ns, key  string    // from the path
 	ref      reference // from the path: ns, and the revision or time if any
 	query    url.Values
-	opts     writeOptions // from query
 	caller   caller
 	rawBody  []byte
 
@@ -541,19 +540,18 @@ func (c *request) parseQuery(e endpoint) error {
 			}
 		}
 	}
-	return c.parseSharedParams()
+	return c.checkSharedParams()
 }
 
-// parseSharedParams validates the parameters that several routes share.
-func (c *request) parseSharedParams() (err error) {
+// checkSharedParams validates the parameters that several routes share.
+func (c *request) checkSharedParams() error {
 	if c.query.Has("stale") && c.query.Has("consistent") {
 		return errBadRequest.errorf("stale and consistent are mutually exclusive")
 	}
 	if c.ref.isPast() && (c.query.Has("wait") || c.query.Has("version")) {
 		return errBadRequest.errorf("wait and version cannot be used with a past revision or time")
 	}
-	c.opts, err = parseWriteOptions(c.query)
-	return err
+	return checkWriteParams(c.query)
 }
 
 func (rt *route) acceptsParam(param string) bool {

@@ -519,7 +519,7 @@ func consulPut(c *request) error {
 		}
 	}
 
-	_, err = c.s.propose(c, &command{Op: opSet, NS: c.ns, Changes: []change{set}, If: consulCondition(c)})
+	_, err = c.propose(c.newWrite(), &command{Op: opSet, NS: c.ns, Changes: []change{set}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		return c.sendJSON(http.StatusOK, false)
 	}
@@ -547,7 +547,7 @@ func consulDelete(c *request) error {
 	if err := checkConsulName(c); err != nil {
 		return err
 	}
-	_, err := c.s.propose(c, &command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
+	_, err := c.propose(c.newWrite(), &command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		return c.sendJSON(http.StatusOK, asProblem(err).current == nil) // true if already deleted
 	}
@@ -565,7 +565,7 @@ func consulDeletePrefix(c *request) error {
 	if !strings.Contains(consulName(c), "/") {
 		return errBadRequest.errorf("the prefix must contain a /, to avoid deleting several namespaces by mistake")
 	}
-	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
+	_, err := c.readModifyWrite(c.newWrite(), func(v *view) (changes []change, err error) {
 		for r := range v.entries(c.ns, c.key, "") {
 			if len(changes) == maxChanges {
 				return nil, errWriteTooLarge

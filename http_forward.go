@@ -85,7 +85,7 @@ func (s *server) awaitFirstSync(c *request) error {
 		return nil
 	}
 	defer s.auth.loadKeys()
-	return s.awaitReadIndex(c, noBarrier)
+	return s.awaitReadIndex(c.r.Context(), noBarrier)
 }
 
 // A forwardedWrite is what a follower sends to the leader in place of the client's query and body.

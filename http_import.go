@@ -69,7 +69,7 @@ type parsedFile struct {
 	// secrets and recipients, displaces no other keys, and can delete some.
 	verbatim bool
 	deletes  []string // sorted
-	isProbe  bool     // see request.isProbe
+	isProbe  bool     // see modeProbe
 }
 
 // parseFile parses a file in any format. document is as for parseDocument. The error is a problem.
@@ -447,7 +447,7 @@ func (s *server) importDocument(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.importParsed(c, f)
+	return c.importParsed(c.newWrite(), f)
 }
 
 // importFlatFile imports NAME=VALUE lines, a JSON object or a Consul export.
@@ -460,14 +460,15 @@ func (s *server) importFlatFile(c *request) error {
 	if err != nil {
 		return err
 	}
-	f.literal, f.isProbe = true, c.isProbe()
-	return s.importParsed(c, f)
+	w := c.newWrite()
+	f.literal, f.isProbe = true, w.mode == modeProbe
+	return c.importParsed(w, f)
 }
 
 // importParsed imports a file. PUT also deletes the keys that the file omits.
-func (s *server) importParsed(c *request, parsed parsedFile) error {
+func (c *request) importParsed(w write, parsed parsedFile) error {
 	prune := c.r.Method == http.MethodPut
-	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {
 		stored, err := v.importTarget(c.ns, parsed, prune)
 		if err != nil {
 			return nil, extras, err
@@ -558,23 +559,23 @@ func (v *view) entriesByVariable(ns string, names []string) iter.Seq[*record] {
 // parseFlatFile parses a body that is a JSON object or, with ?raw, any file whose format can be
 // detected. It applies ?type.
 func (c *request) parseFlatFile() (f importFile, err error) {
-	if !c.opts.raw {
+	if !c.query.Has("raw") {
 		err = c.decodeBody(&f.object)
 		return f, err
 	}
 	f, err = parseImportFile(c.ns, c.rawBody)
-	if err != nil || c.opts.typ == nil {
+	if err != nil || !c.query.Has("type") {
 		return f, err
 	}
-	return f.withType(*c.opts.typ)
+	return f.withType(c.query.Get("type"))
 }
 
 // parseFileBody parses the body as described by ?format and ?document.
 func (c *request) parseFileBody() (f parsedFile, err error) {
-	if c.opts.keys != nil && !c.opts.seal {
+	if c.query.Has("key") && !c.query.Has("seal") {
 		return f, errBadRequest.errorf("key selects the values to encrypt; add seal")
 	}
-	if !c.opts.raw {
+	if !c.query.Has("raw") {
 		return f, errBadRequest.errorf("format describes a file in the request body; add raw")
 	}
 	format := fileFormat(c.query.Get("format"))

@@ -97,14 +97,17 @@ func (s *server) putEntry(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: opSet, NS: c.ns, Changes: []change{ch}, If: cond})
+	return c.writeKeys(&command{Op: opSet, NS: c.ns, Changes: []change{ch}, If: cond})
 }
 
 // parseEntryBody converts the body to a change. The body is a JSON document, or with ?raw the bare
 // value.
 func (c *request) parseEntryBody() (change, error) {
-	if c.opts.raw {
-		value, typ := string(c.rawBody), *cmp.Or(c.opts.typ, new("string"))
+	if c.query.Has("raw") {
+		value, typ := string(c.rawBody), "string"
+		if c.query.Has("type") {
+			typ = c.query.Get("type")
+		}
 		return change{c.key, &value, typ}, c.checkValue(value, typ)
 	}
 
@@ -136,7 +139,7 @@ func (s *server) deleteEntry(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
+	return c.writeKeys(&command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
 }
 
 // listEntries lists the entries of a namespace, or those under ?prefix, in byte order of their
@@ -188,7 +191,7 @@ func (s *server) patchEntries(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: opPatch, NS: c.ns, Changes: changes, If: cond})
+	return c.writeKeys(&command{Op: opPatch, NS: c.ns, Changes: changes, If: cond})
 }
 
 // batchPath is the route of the batch write. It has a path of its own so that an older node, or an
@@ -213,10 +216,15 @@ func (s *server) writeBatch(c *request) error {
 		}
 	}
 
+	w := c.newWrite()
+	if w.isDryRun() {
+		w.mode = modePreview // no client sends placeholders in a batch
+	}
+
 	// A command can hold no precondition on a key, and too many changes may fit without their no-ops.
 	isConditional := cond.isSet() || batch.has(func(ch batchChange) bool { return ch.IfRevision != nil })
-	if isConditional || len(changes) > maxChanges || c.opts.dryRun {
-		return s.updateKeys(c, func(v *view) (_ []change, extras responseExtras, _ error) {
+	if isConditional || len(changes) > maxChanges || w.isDryRun() {
+		return c.updateKeys(w, func(v *view) (_ []change, extras responseExtras, _ error) {
 			for _, key := range keys {
 				if err := v.checkRevision(c.ns, key, batch.Changes[key].IfRevision); err != nil {
 					return nil, extras, err
@@ -235,7 +243,7 @@ func (s *server) writeBatch(c *request) error {
 	if err != nil {
 		return err
 	}
-	res, err := s.propose(c, &command{Op: opPatch, NS: c.ns, Changes: changes})
+	res, err := c.propose(w, &command{Op: opPatch, NS: c.ns, Changes: changes})
 	if err != nil {
 		return err
 	}
@@ -317,7 +325,9 @@ func (s *server) renameKey(c *request) error {
 	if err := checkKey(to); err != nil {
 		return err
 	}
-	return s.updateKeys(c, func(v *view) (_ []change, extras responseExtras, _ error) {
+	w := c.newWrite()
+	w.origin.ns = c.ns
+	return c.updateKeys(w, func(v *view) (_ []change, extras responseExtras, _ error) {
 		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return nil, extras, err
 		}
@@ -426,7 +436,7 @@ func (s *server) putNamespace(c *request) error {
 	if size := len(meta.Description) + len(meta.Owner); size > maxMetaBytes {
 		return errTooLarge.errorf("description and owner total %d bytes, over the limit of %d", size, maxMetaBytes)
 	}
-	res, err := s.propose(c, &command{Op: opDescribe, NS: c.ns, Meta: meta, If: cond})
+	res, err := c.propose(c.newWrite(), &command{Op: opDescribe, NS: c.ns, Meta: meta, If: cond})
 	if err != nil {
 		return err
 	}
@@ -440,7 +450,7 @@ func (s *server) deleteNamespace(c *request) error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.propose(c, &command{Op: opDrop, NS: c.ns, If: cond}); err != nil {
+	if _, err := c.propose(c.newWrite(), &command{Op: opDrop, NS: c.ns, If: cond}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)

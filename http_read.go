@@ -86,7 +86,7 @@ func (s *server) awaitConsistency(c *request, level readLevel) (freshness, error
 		return freshness{}, err
 	}
 	if level == consistentRead {
-		if err := s.awaitReadIndex(c, noBarrier); err != nil {
+		if err := s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 			return freshness{}, err
 		}
 	}
@@ -119,12 +119,21 @@ func (c *request) view(read func(*view) error) error {
 	})
 }
 
-// checkActive returns an error once a write has expired or the client has left. Every loop whose cost
-// a caller controls must call it. Some clients close their side of the connection as soon as they
-// have sent a request, so that does not end a short one.
-func (c *request) checkActive() error {
-	if c.r.Context().Err() != nil && time.Since(c.start) > time.Second {
+// checkConnected returns an error if the client of a request that began at start has left. Some
+// clients close their side of the connection as soon as they have sent a request, so that does not
+// end a short one.
+func checkConnected(ctx context.Context, start time.Time) error {
+	if ctx.Err() != nil && time.Since(start) > time.Second {
 		return errClientClosed.errorf("the client disconnected")
+	}
+	return nil
+}
+
+// checkActive returns an error once a write has expired or the client has left. Every loop whose cost
+// a caller controls must call it.
+func (c *request) checkActive() error {
+	if err := checkConnected(c.r.Context(), c.start); err != nil {
+		return err
 	}
 	if c.isWrite() && time.Now().After(c.deadline()) {
 		return errRequestExpired
@@ -168,8 +177,8 @@ func (c *request) minRevision() (uint64, error) {
 
 // awaitReadIndex waits until this node has applied every write that is committed now. With barrier,
 // it also waits for writes that are still in flight on the leader.
-func (s *server) awaitReadIndex(c *request, barrier bool) error {
-	return s.node.readIndex.catchUp(c.r.Context(), barrier, s.cfg.requestTimeout())
+func (s *server) awaitReadIndex(ctx context.Context, barrier bool) error {
+	return s.node.readIndex.catchUp(ctx, barrier, s.cfg.requestTimeout())
 }
 
 // awaitClientRevision waits up to d until this node has applied a revision that the client has
@@ -253,7 +262,7 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	upToDate := freshAsOf != nil && !freshAsOf.Before(settled)
 	if !upToDate && !c.query.Has("stale") {
 		barrier := now.Before(settled)
-		if err := s.awaitReadIndex(c, barrier); err != nil {
+		if err := s.awaitReadIndex(c.r.Context(), barrier); err != nil {
 			return 0, err
 		}
 	}

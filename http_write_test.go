@@ -64,6 +64,11 @@ func TestImportDuringWrites(t *testing.T) {
 	}
 }
 
+// newTestWrite returns a write by a caller who has no permissions.
+func newTestWrite(t *testing.T) write {
+	return write{ctx: t.Context(), start: time.Now(), deadline: time.Now().Add(waitTimeout)}
+}
+
 // TestRefusedPlanTakesNoLock checks that other writes do not wait for a plan that refuses its request,
 // however long that takes.
 func TestRefusedPlanTakesNoLock(t *testing.T) {
@@ -71,7 +76,6 @@ func TestRefusedPlanTakesNoLock(t *testing.T) {
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	n := s.node
 	startInmemLeader(t, n)
-	c := &request{s: s, ns: "app", r: httptest.NewRequestWithContext(t.Context(), "PATCH", "/", nil), start: time.Now()}
 	s.cfg.Cluster.RequestTimeout = 60_000
 	unlock, _ := n.namespaces.lock("app", sharedLock, time.Now()) // the exclusive lock is out of reach
 	defer unlock()
@@ -79,7 +83,7 @@ func TestRefusedPlanTakesNoLock(t *testing.T) {
 		func(*view) ([]change, error) { return nil, errWriteTooLarge },
 		func(*view) ([]change, error) { return make([]change, maxChanges+1), nil },
 	} {
-		if _, err := s.readModifyWrite(c, plan); !errors.Is(err, errWriteTooLarge) {
+		if _, err := s.readModifyWrite(newTestWrite(t), "app", condition{}, plan); !errors.Is(err, errWriteTooLarge) {
 			t.Errorf("got %v, want %v", err, errWriteTooLarge)
 		}
 	}
@@ -213,8 +217,7 @@ func TestNamespaceLocks(t *testing.T) {
 func TestDuplicateChanges(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
-	c := s.newRequest(httptest.NewRecorder(), newAdminRequest(t.Context(), "/api/v1/config/app"))
-	_, err := s.propose(c, &command{Op: opPatch, NS: "app", Changes: []change{{Key: "a"}, {Key: "b"}, {Key: "a"}}})
+	_, err := s.propose(newTestWrite(t), &command{Op: opPatch, NS: "app", Changes: []change{{Key: "a"}, {Key: "b"}, {Key: "a"}}})
 	if err == nil || asProblem(err).kind != errInternal || !strings.Contains(err.Error(), "twice") {
 		t.Errorf("got %v, want an internal error about the duplicate", err)
 	}
@@ -348,7 +351,7 @@ func TestWorkEndsWithRequest(t *testing.T) {
 		},
 		"rules": func(c *request) error {
 			sets, _ := s.rules.current(s.store)
-			_, _, err := s.findViolations(c, setCommand("web", "a", "2"), sets, false)
+			_, _, err := s.findViolations(&pendingWrite{write: c.newWrite(), cmd: setCommand("web", "a", "2")}, sets, false)
 			return err
 		},
 	} {

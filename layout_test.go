@@ -77,7 +77,7 @@ func TestStoreIsIndependent(t *testing.T) {
 }
 
 // families lists the prefixes of the source files. docs/contributing.md describes them.
-var families = strings.Fields("main config api raft fsm store audit auth http rollout secret format client cli run os")
+var families = strings.Fields("main config api raft fsm store audit auth http write rollout secret format client cli run os")
 
 // familyOf returns the prefix of a file's name.
 func familyOf(file string) string {
@@ -129,17 +129,22 @@ func mayUse(file, other string) bool {
 	return !isClientSide(other)
 }
 
-// TestFamilyDependencies checks mayUse for every use of a name, in the files of this platform.
-func TestFamilyDependencies(t *testing.T) {
-	t.Parallel()
+// A resolvedSource is the source for this platform, without the function bodies of the CLI.
+type resolvedSource struct {
+	fset  *token.FileSet
+	files []*ast.File
+	types.Info
+}
+
+func resolveSource(t *testing.T) *resolvedSource {
+	t.Helper()
 	pkg, err := build.ImportDir(".", 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	fset := token.NewFileSet()
-	var files []*ast.File
+	src := &resolvedSource{fset: token.NewFileSet()}
 	for _, name := range pkg.GoFiles {
-		file, err := parser.ParseFile(fset, name, nil, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(src.fset, name, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -148,15 +153,21 @@ func TestFamilyDependencies(t *testing.T) {
 				f.Body = nil // saves time
 			}
 		}
-		files = append(files, file)
+		src.files = append(src.files, file)
 	}
 	// Without an importer, other packages are errors, but the package's own names are resolved.
-	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
-	(&types.Config{Error: func(error) {}}).Check("main", fset, files, &info)
+	src.Uses, src.Defs = map[*ast.Ident]types.Object{}, map[*ast.Ident]types.Object{}
+	(&types.Config{Error: func(error) {}}).Check("main", src.fset, src.files, &src.Info)
+	return src
+}
 
+// TestFamilyDependencies checks mayUse for every use of a name, in the files of this platform.
+func TestFamilyDependencies(t *testing.T) {
+	t.Parallel()
+	src := resolveSource(t)
 	isResolved := false
-	for id, object := range info.Uses {
-		use, declaredIn := fset.Position(id.Pos()), fset.Position(object.Pos()).Filename
+	for id, object := range src.Uses {
+		use, declaredIn := src.fset.Position(id.Pos()), src.fset.Position(object.Pos()).Filename
 		if declaredIn != "" && !mayUse(use.Filename, declaredIn) {
 			t.Errorf("%s may not use %s from %s; move one of them", use, id.Name, declaredIn)
 		}
@@ -164,6 +175,53 @@ func TestFamilyDependencies(t *testing.T) {
 	}
 	if !isResolved {
 		t.Error("found no use of the CLI in main.go, so names were not resolved")
+	}
+}
+
+// TestWritePathIsIndependent checks that the write path knows nothing of HTTP: no function that it
+// reaches uses a request, and none that takes a write uses the packages http and url. The functions
+// of the Raft node do use those, to reach other nodes.
+func TestWritePathIsIndependent(t *testing.T) {
+	t.Parallel()
+	src := resolveSource(t)
+	decls := map[types.Object]*ast.FuncDecl{}
+	var queue []*ast.FuncDecl
+	for _, file := range src.files {
+		for _, decl := range file.Decls {
+			f, ok := decl.(*ast.FuncDecl)
+			if !ok || f.Body == nil {
+				continue
+			}
+			decls[src.Defs[f.Name]] = f
+			if f.Recv == nil || mentions(f.Recv, "request") != nil { // a method of request is above the path
+				continue
+			}
+			takesWrite := func(field *ast.Field) bool { return mentions(field.Type, "write", "pendingWrite") != nil }
+			if slices.ContainsFunc(slices.Concat(f.Recv.List, f.Type.Params.List), takesWrite) {
+				queue = append(queue, f)
+				if found := mentions(f, "http", "url"); found != nil {
+					t.Errorf("%s: %s uses %v", src.fset.Position(f.Pos()), f.Name, found)
+				}
+			}
+		}
+	}
+
+	reached := map[string]bool{}
+	for i := 0; i < len(queue); i++ {
+		reached[queue[i].Name.Name] = true
+		ast.Inspect(queue[i], func(n ast.Node) bool {
+			id, _ := n.(*ast.Ident)
+			if _, isType := src.Uses[id].(*types.TypeName); isType && (id.Name == "request" || id.Name == "route") {
+				t.Errorf("%s: the write path uses a %s; add what it needs to write", src.fset.Position(id.Pos()), id.Name)
+			}
+			if f := decls[src.Uses[id]]; f != nil && !slices.Contains(queue, f) {
+				queue = append(queue, f)
+			}
+			return true
+		})
+	}
+	if !reached["guardSharing"] || !reached["awaitReadIndex"] {
+		t.Error("the write path was not found")
 	}
 }
 

@@ -17,7 +17,7 @@
 // prints an admin API key. The manual is in docs/; README.md has its table of contents.
 //
 // Start reading at serveNode in this file, at the route table in http.go, and at the command table
-// in cli.go. A write travels from http_kv.go through http_write.go and raft.go to fsm.go, which
+// in cli.go. A write travels from http_kv.go through write.go and raft.go to fsm.go, which
 // applies it.
 //
 // The files form families by subject, which docs/contributing.md lists. The main family starts,

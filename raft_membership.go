@@ -675,7 +675,7 @@ func (s *server) putNode(c *request) error {
 	if isMember {
 		old = current.auditValue()
 	}
-	if _, err := s.propose(c, nodeAddCommand(old, desired)); err != nil {
+	if _, err := c.propose(c.newWrite(), nodeAddCommand(old, desired)); err != nil {
 		return err
 	}
 	err = n.members.change(raft.AddNonvoter, desired)
@@ -757,7 +757,7 @@ func (s *server) deleteNode(c *request) error {
 	}
 
 	removed := &auditNote{Action: actionNodeRemove, Subject: id, Old: m.auditValue()}
-	if _, err := s.propose(c, &command{Op: opNote, Note: removed}); err != nil {
+	if _, err := c.propose(c.newWrite(), &command{Op: opNote, Note: removed}); err != nil {
 		return err
 	}
 	n.usage.markIncomplete(time.Now()) // the node takes its summary with it
@@ -823,7 +823,7 @@ func (s *server) transferLeadershipTo(ctx context.Context, c *request, next memb
 
 	leaderValue := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
 	moved := &auditNote{Action: "leader.move", Subject: next.Id, Old: leaderValue(n.id), New: leaderValue(next.Id)}
-	if _, err := s.propose(c, &command{Op: opNote, Note: moved}); err != nil {
+	if _, err := c.propose(c.newWrite(), &command{Op: opNote, Note: moved}); err != nil {
 		return err
 	}
 	err = n.transferLeadership(next)
@@ -878,7 +878,7 @@ func (s *server) checkQuorumWithout(c *request, id string) error {
 		}
 	}
 	quorum := len(remaining)/2 + 1
-	if healthy < quorum && !c.opts.force {
+	if healthy < quorum && !c.query.Has("force") {
 		return errConflict.errorf("without node %s, %d of %d voters could accept writes, but a quorum is %d; "+
 			"start the others first, or add ?force", id, healthy, len(remaining), quorum)
 	}

@@ -12,11 +12,11 @@ import (
 
 // forecastRollbacks returns, for each group that would try a write, whether the leader would roll the
 // write back if that group rejected it now. diff is the result of its dry run.
-func (s *server) forecastRollbacks(c *request, cmd *command, diff []difference) (forecasts []rollbackForecast, _ error) {
-	if len(diff) == 0 || c.isCheckIn() {
+func (s *server) forecastRollbacks(p *pendingWrite, diff []difference) (forecasts []rollbackForecast, _ error) {
+	if len(diff) == 0 {
 		return nil, nil
 	}
-	list, err := s.node.listRollouts(cmd.NS, 0)
+	list, err := s.node.listRollouts(p.cmd.NS, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (s *server) forecastRollbacks(c *request, cmd *command, diff []difference) 
 	check := func(l layerVerdict) error {
 		err, ok := checked[layerState{l.Namespace, l.Good}]
 		if !ok {
-			err = s.forecastLayer(c, cmd, diff, l)
+			err = s.forecastLayer(p, diff, l)
 			checked[layerState{l.Namespace, l.Good}] = err
 		}
 		return err
@@ -41,7 +41,7 @@ func (s *server) forecastRollbacks(c *request, cmd *command, diff []difference) 
 			switch {
 			case err != nil:
 				return nil, err
-			case kept != nil, l.Namespace != cmd.NS && l.Good == latest: // a rollback would not write it
+			case kept != nil, l.Namespace != p.cmd.NS && l.Good == latest: // a rollback would not write it
 			case g.Size == 0:
 				kept = keptError("no instance is running")
 			case l.GoodAt == 0:
@@ -63,7 +63,8 @@ func (s *server) forecastRollbacks(c *request, cmd *command, diff []difference) 
 
 // forecastLayer returns why a group's layer could not be restored after a write, which may be to
 // another layer. A rollback also covers the earlier changes that the group has yet to pass.
-func (s *server) forecastLayer(c *request, cmd *command, diff []difference, l layerVerdict) error {
+func (s *server) forecastLayer(p *pendingWrite, diff []difference, l layerVerdict) error {
+	cmd := p.cmd
 	values := map[string]string{} // that a rollback would restore
 	err := s.store.view(func(v *view) (err error) {
 		var earlier, own []change
@@ -92,7 +93,7 @@ func (s *server) forecastLayer(c *request, cmd *command, diff []difference, l la
 	if err != nil {
 		return err
 	}
-	violations, _, err := s.checkValues(c, values, coveringRules(sets, l.Namespace))
+	violations, _, err := s.checkValues(p.write, values, coveringRules(sets, l.Namespace))
 	if violations != nil {
 		return keptError("a last good value would be refused by a validation rule")
 	}

@@ -78,8 +78,9 @@ func (v *view) plaintextForSecrets(ns string, changes, pending []change) map[str
 
 // checkStaysEncrypted implements KeepSecretsEncrypted. No write of a secret is in progress, because
 // that takes the namespace's exclusive lock.
-func (s *server) checkStaysEncrypted(c *request, cmd *command) error {
-	if !s.cfg.KeepSecretsEncrypted || c.isProbe() && !hasValues(cmd.Changes) {
+func (s *server) checkStaysEncrypted(p *pendingWrite) error {
+	cmd := p.cmd
+	if !s.cfg.KeepSecretsEncrypted || p.hasOnlyPlaceholders() {
 		return nil
 	}
 	check := func(v *view) error {
@@ -100,7 +101,7 @@ func (s *server) checkStaysEncrypted(c *request, cmd *command) error {
 	if s.store.view(check) == nil {
 		return nil
 	}
-	if err := s.awaitReadIndex(c, noBarrier); err != nil { // a deposed leader may have missed the deletion
+	if err := s.awaitReadIndex(p.ctx, noBarrier); err != nil { // a deposed leader may have missed the deletion
 		return err
 	}
 	return s.store.view(check)

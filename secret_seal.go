@@ -20,11 +20,11 @@ import (
 
 // entryChange returns the body of a request that sets a single key.
 func (c *request) entryChange() (change, error) {
-	if c.opts.seal && c.key == recipientsKey {
+	if c.query.Has("seal") && c.key == recipientsKey {
 		return change{}, errSealsRecipients
 	}
 	ch, err := c.parseEntryBody()
-	if err != nil || !c.opts.seal {
+	if err != nil || !c.query.Has("seal") {
 		return ch, err
 	}
 	secrets, _, err := c.encryptValues(map[string]typedValue{c.key: {*ch.Value, ch.Type}}, "")
@@ -80,11 +80,11 @@ func (c *request) sealBatch(batch batchWrite) (batchWrite, error) {
 // by default all but AGE_RECIPIENTS.
 func (c *request) flatFile() (importFile, error) {
 	f, err := c.parseFlatFile()
-	if err != nil || !c.opts.seal {
+	if err != nil || !c.query.Has("seal") {
 		return f, err
 	}
 	values, types := f.values(), f.types()
-	selected := c.opts.keys
+	selected := c.query["key"]
 	if selected == nil {
 		selected = slices.Collect(maps.Keys(values))
 	}
@@ -114,10 +114,10 @@ func (c *request) flatFile() (importFile, error) {
 // "confman import -secret" does before sending a file, so the result is in formatTyped.
 func (c *request) document() (parsedFile, error) {
 	f, err := c.parseFileBody()
-	if err != nil || !c.opts.seal {
+	if err != nil || !c.query.Has("seal") {
 		return f, err
 	}
-	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+	if err := c.s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 		return f, err
 	}
 	prune := c.r.Method == http.MethodPut
@@ -132,7 +132,7 @@ func (c *request) document() (parsedFile, error) {
 	if f, err = f.resolve(stored, prune); err != nil {
 		return f, err
 	}
-	selected, err := f.selectKeys(c.opts.keys)
+	selected, err := f.selectKeys(c.query["key"])
 	if err != nil {
 		return f, err
 	}
@@ -158,7 +158,7 @@ func (c *request) document() (parsedFile, error) {
 // for encryption, an equivalent one with encrypted values.
 func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	isBatch := c.route.pattern == batchPath
-	if !c.opts.seal && !isBatch {
+	if !c.query.Has("seal") && !isBatch {
 		return forwardedWrite{query: c.r.URL.RawQuery, body: c.rawBody}, nil
 	}
 	release, err := c.admitBody()
@@ -228,7 +228,7 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 	}
 	secrets = map[string]string{}
 	if fresh := c.s.node.readIndex.freshAsOf.Load(); fresh == nil || fresh.Before(c.start) {
-		if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+		if err := c.s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -34,13 +34,14 @@ const maxViolations = 50
 // not change the rules. The notes warn about likely mistakes in rules, and about unchecked values.
 //
 // A probe that has only empty values succeeds, and its violations are returned as notes.
-func (s *server) checkRules(c *request, cmd *command) (notes []string, err error) {
+func (s *server) checkRules(p *pendingWrite) error {
+	cmd := p.cmd
 	if cmd.NS == "" { // not a write to a namespace
-		return nil, nil
+		return nil
 	}
 	sets, err := s.rules.current(s.store)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	own := findRuleSet(sets, cmd.NS)
 	hasRules := own != nil // after the change
@@ -58,40 +59,37 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 		}
 	}
 	for _, name := range targets {
-		if !c.caller.can(admin, name) {
-			return nil, errForbidden.quotef("%s has validation rules for %s, so changing it requires the admin role there too",
+		if !p.caller.can(admin, name) {
+			return errForbidden.quotef("%s has validation rules for %s, so changing it requires the admin role there too",
 				cmd.NS, truncate(name, 140))
 		}
 	}
 
 	// A rule namespace is exempt from other rules, so adding or removing RULES_FOR must not let a
 	// caller evade rules that they cannot change.
-	binding := bindingRules(c.caller, cmd.NS, sets)
+	binding := bindingRules(p.caller, cmd.NS, sets)
 	if hasRules && own == nil && len(binding) > 0 {
 		const detail = "adding %s would exempt %s from the validation rules in %s, which this API key may not change; " +
 			"use one that may"
-		return nil, errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
+		return errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
 	}
 
-	var violations []string
+	var violations, notes []string
 	if hasRules {
-		violations, notes, err = s.findInvalidRules(c, cmd, own == nil)
+		violations, notes, err = s.findInvalidRules(p, own == nil)
 	} else {
-		violations, notes, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
+		violations, notes, err = s.findViolations(p, sets, own != nil && len(binding) > 0)
 	}
 	if err != nil || violations == nil {
-		return limitMessages(notes), err
+		p.addNotes(limitMessages(notes)...)
+		return err
 	}
 	violations = limitMessages(violations)
-	if c.isProbe() && !hasValues(cmd.Changes) {
-		return violations, nil
+	if p.hasOnlyPlaceholders() {
+		p.addNotes(violations...)
+		return nil
 	}
-	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
-}
-
-// hasValues reports whether any of changes sets a value that is not empty.
-func hasValues(changes []change) bool {
-	return slices.ContainsFunc(changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
+	return errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
 }
 
 // limitMessages replaces the messages after the first maxViolations with their number.
@@ -113,17 +111,17 @@ func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 	return binding
 }
 
-// findViolations checks the values that cmd changes against the rules. With all, it also checks the
-// values that cmd leaves unchanged.
-func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (violations, notes []string, err error) {
-	if sets = coveringRules(sets, cmd.NS); len(sets) == 0 {
+// findViolations checks the values that p changes against the rules. With all, it also checks the
+// values that p leaves unchanged.
+func (s *server) findViolations(p *pendingWrite, sets []*ruleSet, all bool) (violations, notes []string, err error) {
+	if sets = coveringRules(sets, p.cmd.NS); len(sets) == 0 {
 		return nil, nil, nil
 	}
-	values, err := s.newValues(cmd, all)
+	values, err := s.newValues(p.cmd, all)
 	if err != nil {
 		return nil, nil, err
 	}
-	return s.checkValues(c, values, sets)
+	return s.checkValues(p.write, values, sets)
 }
 
 func coveringRules(sets []*ruleSet, ns string) []*ruleSet {
@@ -131,8 +129,8 @@ func coveringRules(sets []*ruleSet, ns string) []*ruleSet {
 }
 
 // checkValues checks values, by key, against rule sets.
-func (s *server) checkValues(c *request, values map[string]string, sets []*ruleSet) (violations, notes []string, _ error) {
-	compile := s.rules.compileWhile(func() bool { return c.checkActive() == nil })
+func (s *server) checkValues(w write, values map[string]string, sets []*ruleSet) (violations, notes []string, _ error) {
+	compile := s.rules.compileWhile(func() bool { return w.checkActive() == nil })
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {
 			if text, violated := set.violatedRule(key, values[key], compile); violated {
@@ -141,7 +139,7 @@ func (s *server) checkValues(c *request, values map[string]string, sets []*ruleS
 			if set.isTooLarge(key, values[key]) {
 				notes = append(notes, set.uncheckedNote(key, values[key]))
 			}
-			if err := c.checkActive(); err != nil {
+			if err := w.checkActive(); err != nil {
 				return nil, nil, err
 			}
 		}
@@ -149,17 +147,17 @@ func (s *server) checkValues(c *request, values map[string]string, sets []*ruleS
 	return violations, notes, nil
 }
 
-// findInvalidRules validates the rules that cmd writes to a rule namespace. If the namespace is
+// findInvalidRules validates the rules that p writes to a rule namespace. If the namespace is
 // only now becoming one (isNew), its existing values are validated too.
-func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violations, notes []string, err error) {
-	values, err := s.newValues(cmd, isNew)
+func (s *server) findInvalidRules(p *pendingWrite, isNew bool) (violations, notes []string, err error) {
+	values, err := s.newValues(p.cmd, isNew)
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		invalid, doubtful := checkRuleEntry(cmd.NS, key, values[key], &s.rules)
+		invalid, doubtful := checkRuleEntry(p.cmd.NS, key, values[key], &s.rules)
 		violations, notes = append(violations, invalid...), append(notes, doubtful...)
-		if err := c.checkActive(); err != nil {
+		if err := p.checkActive(); err != nil {
 			return nil, nil, err
 		}
 	}

@@ -1,0 +1,375 @@
+// The write family is the leader's write path: the checks that a command passes before Raft
+// replicates it. It may use the shared files and the rest of the server, but not cli, client or run.
+//
+// A handler describes what its caller asks for as a write, and calls propose, or readModifyWrite if
+// the changes depend on the current state. Nothing from there on knows of HTTP. Start at writeSteps.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+)
+
+// A write holds what a command does not: who asks for it, until when, and with what intent.
+type write struct {
+	caller        caller
+	reauthorize   func() (caller, error) // returns the caller as of now, if still authorized
+	credential    string                 // the caller's API key or JWT, which must never be stored
+	clientAddr    string
+	correlationID string
+
+	ctx             context.Context // canceled when the caller disconnects
+	start, deadline time.Time
+
+	mode        writeMode
+	comment     string
+	revertAfter time.Duration // 0 for a permanent change
+	origin      valueOrigin
+}
+
+// A writeMode tells whether a write is committed, and otherwise what its dry run is for.
+type writeMode int
+
+const (
+	modeCommit writeMode = iota
+
+	// modePreview shows what the write would change.
+	modePreview
+
+	// modeProbe is a preview whose empty values may be placeholders. Released clients send one to
+	// learn what exists, and send the real values later.
+	modeProbe
+
+	// modeRehearsal is the leader's own dry run of a rollback.
+	modeRehearsal
+)
+
+func (w write) isDryRun() bool { return w.mode != modeCommit }
+
+// A valueOrigin tells where the values of a write come from. The zero value means that the caller
+// supplied them all.
+type valueOrigin struct {
+	ns        string             // the namespace that holds or held them
+	overrides map[string]*string // the exceptions, which the caller supplied
+	isRestore bool               // the write only restores past values of its own namespace
+}
+
+// restoredIn returns the origin of a write that only restores past values of ns.
+func restoredIn(ns string) valueOrigin { return valueOrigin{ns: ns, isRestore: true} }
+
+// namespaceOf returns the namespace that a key's value is taken from, or "" if the caller supplied it.
+func (o valueOrigin) namespaceOf(key string) string {
+	if o.overrides[key] != nil {
+		return ""
+	}
+	return o.ns
+}
+
+// checkActive returns an error once the write has expired or the caller has left. Every loop whose
+// cost a caller controls must call it.
+func (w write) checkActive() error {
+	if err := checkConnected(w.ctx, w.start); err != nil {
+		return err
+	}
+	if time.Now().After(w.deadline) {
+		return errRequestExpired
+	}
+	return nil
+}
+
+// hideCredentials replaces the private keys and API keys in text that the caller supplied.
+func (w write) hideCredentials(text string) string {
+	return hideCredentials(hideKey(text, w.credential))
+}
+
+// A pendingWrite is one attempt to commit a command.
+type pendingWrite struct {
+	write
+	cmd   *command
+	notes responseExtras // for the caller, if the command changes something
+
+	release func(outcome error) // if a step holds a lock, called once the outcome is known
+}
+
+// writeSteps are what every write passes through, in order. The first error refuses the write, so
+// the order is part of the API.
+var writeSteps = []func(*server, *pendingWrite) error{
+	(*server).prepareChanges,        // its size
+	(*server).checkDiskSpace,        // room on a quorum of disks
+	(*server).checkCaller,           // the API key has not been revoked in the meantime
+	(*server).catchUpForDryRun,      // a dry run sees the latest state
+	(*server).checkRules,            // validation rules
+	(*server).checkTemporarySecrets, // no secret reverts to plaintext
+	(*server).checkStaysEncrypted,   // KeepSecretsEncrypted
+	(*server).checkKeyLists,         // lists of public keys hold no credential
+	(*server).guardSharing,          // sharing rules, which stay locked from here on
+	(*server).noteHiddenCredentials,
+	(*server).noteClashes,
+}
+
+// propose passes cmd through writeSteps and commits it. In a dry run, it only returns what cmd
+// would change.
+func (s *server) propose(w write, cmd *command) (*result, error) {
+	if cmd.NS != "" && !w.isDryRun() {
+		mode := sharedLock
+		if cmd.touchesSharingRules() || // see enforceSharing
+			s.cfg.KeepSecretsEncrypted && slices.ContainsFunc(cmd.Changes, change.isSecret) { // see checkStaysEncrypted
+			mode = exclusiveLock
+		}
+		unlock, err := s.node.namespaces.lock(cmd.NS, mode, w.deadline)
+		if err != nil {
+			return nil, err
+		}
+		defer unlock()
+	}
+	return s.proposeLocked(w, cmd)
+}
+
+// proposeLocked is propose for a caller that has locked the namespace, or for a dry run.
+func (s *server) proposeLocked(w write, cmd *command) (res *result, err error) {
+	cmd.Actor, cmd.Source, cmd.CorrelationID = w.caller.principal, w.clientAddr, w.correlationID
+	cmd.Comment = w.hideCredentials(w.comment) // a comment cannot be redacted
+	if w.revertAfter != 0 {
+		cmd.RevertsAt = s.node.clock.now().Add(w.revertAfter).UnixNano()
+	}
+
+	p := &pendingWrite{write: w, cmd: cmd, release: func(error) {}}
+	defer func() { p.release(err) }()
+	for _, step := range writeSteps {
+		if err := step(s, p); err != nil {
+			return nil, err
+		}
+	}
+	if w.isDryRun() {
+		return s.preview(p)
+	}
+	return s.commit(p)
+}
+
+// prepareChanges sorts and bounds the changes. The state machine relies on their keys being
+// distinct: a duplicate would corrupt the namespace's key count on every node.
+func (*server) prepareChanges(p *pendingWrite) error {
+	c := p.cmd
+	if len(c.Changes) > maxChanges {
+		return errWriteTooLarge
+	}
+	if c.Changes != nil {
+		c.MaxBytes = maxChangedBytes
+	}
+	slices.SortFunc(c.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	for i := 1; i < len(c.Changes); i++ {
+		if key := c.Changes[i].Key; key == c.Changes[i-1].Key {
+			return fmt.Errorf("a write to %s changes the key %s twice", c.NS, truncate(key, 100))
+		}
+	}
+	return nil
+}
+
+func (s *server) checkDiskSpace(p *pendingWrite) error {
+	if s.node.members.quorumHasSpace(p.cmd.grows()) {
+		return nil
+	}
+	return errNoSpace.errorf("disk nearly full on the leader or on too many followers; " +
+		"free some space or enlarge the volumes (deletes may still succeed)")
+}
+
+// checkCaller also gives the later steps the caller's current permissions.
+func (*server) checkCaller(p *pendingWrite) (err error) {
+	p.caller, err = p.reauthorize()
+	return err
+}
+
+// catchUpForDryRun makes the result of a dry run linearizable, even if another node has just become
+// the leader.
+func (s *server) catchUpForDryRun(p *pendingWrite) error {
+	if !p.isDryRun() {
+		return nil
+	}
+	if time.Now().After(p.deadline) { // ends the retry loop in readModifyWrite
+		return errRequestExpired
+	}
+	return s.awaitReadIndex(p.ctx, noBarrier)
+}
+
+func (*server) noteHiddenCredentials(p *pendingWrite) error {
+	if p.cmd.Comment != p.comment {
+		p.addNotes("the comment contains a private key or an API key, which is not stored")
+	}
+	return nil
+}
+
+// addNotes adds notes that have no code.
+func (p *pendingWrite) addNotes(notes ...string) { p.notes.Notes = append(p.notes.Notes, notes...) }
+
+// hasOnlyPlaceholders reports whether p is a probe that sets nothing but empty values.
+func (p *pendingWrite) hasOnlyPlaceholders() bool {
+	hasValue := func(ch change) bool { return ch.Value != nil && *ch.Value != "" }
+	return p.mode == modeProbe && !slices.ContainsFunc(p.cmd.Changes, hasValue)
+}
+
+// commit replicates a write that has passed writeSteps.
+func (s *server) commit(p *pendingWrite) (*result, error) {
+	if p.cmd.Changes != nil && !strings.HasPrefix(p.cmd.Comment, rollbackComment) {
+		p.addNotes(s.rolloutNotes(p.caller, p.cmd.NS)...)
+	}
+	res, err := s.node.propose(p.cmd, p.deadline)
+	if err == nil && res.changed > 0 {
+		p.addNotes(s.ruleNotes(p.cmd.NS)...)
+		res.extras = p.notes
+	}
+	return res, err
+}
+
+// preview returns the result of a dry run that has passed writeSteps.
+func (s *server) preview(p *pendingWrite) (*result, error) {
+	res, err := s.dryRun(p.cmd)
+	if err != nil {
+		return nil, err
+	}
+	res.extras = p.notes
+	if p.mode != modeRehearsal {
+		res.extras.Rollouts, err = s.forecastRollbacks(p, res.diff)
+	}
+	return res, err
+}
+
+// dryRun returns what cmd would change, without appending to the Raft log.
+func (s *server) dryRun(cmd *command) (res *result, err error) {
+	cmd.Time = s.node.clock.now().UnixNano()
+	err = s.store.view(func(v *view) error {
+		res, err = v.dryRun(cmd)
+		return err
+	})
+	return res, err
+}
+
+// readModifyWrite applies the changes that plan derives from the current state. The caller's
+// condition is evaluated in the view that plan sees. The command only requires that the namespace
+// has not changed since, so no concurrent write is lost, and a copy of another namespace is a
+// consistent snapshot.
+//
+// The first plan takes no lock, because it can be slow and may refuse the write. Other writes to
+// the namespace then wait until the command is applied, and if one got in first, plan runs again.
+// So no command is replicated only to be rejected. A dry run takes the lock only for a second plan.
+func (s *server) readModifyWrite(w write, ns string, cond condition, plan func(*view) ([]change, error)) (*result, error) {
+	// Catch up first, so that a write is never rejected because of stale state.
+	if err := s.awaitReadIndex(w.ctx, noBarrier); err != nil {
+		return nil, err
+	}
+	var cmd *command
+	prepare := func(v *view) (err error) {
+		v.interrupt = w.checkActive
+		if cmd != nil && cmd.If.check(v.currentNamespace(v.namespace(ns))) == nil {
+			return nil // still valid
+		}
+		cmd = &command{Op: opPatch, NS: ns}
+		if cmd.If, err = v.pinNamespace(ns, cond); err != nil {
+			return err
+		}
+		if cmd.Changes, err = plan(v); err == nil && len(cmd.Changes) > maxChanges {
+			return errWriteTooLarge
+		}
+		return err
+	}
+
+	s.redacting.RLock() // before the namespace, as in redactKey
+	defer s.redacting.RUnlock()
+	if err := s.store.view(prepare); err != nil {
+		return nil, err
+	}
+	if w.isDryRun() {
+		if res, err := s.proposeLocked(w, cmd); !errors.Is(err, errPrecondition) {
+			return res, err
+		}
+		cmd = nil
+	}
+	unlock, err := s.node.namespaces.lock(ns, exclusiveLock, w.deadline)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	for ; ; cmd = nil { // a write that has timed out holds no lock, and may still be applied
+		if err := s.store.view(prepare); err != nil {
+			return nil, err
+		}
+		if res, err := s.proposeLocked(w, cmd); !errors.Is(err, errPrecondition) {
+			return res, err
+		}
+	}
+}
+
+// namespaceLocks lets one write to a namespace make the others wait. The locks only ensure
+// progress: correctness depends on the conditions of commands. The exceptions are enforceSharing,
+// checkStaysEncrypted, and the lock of guardSharing, which is always taken last. Waiters are served
+// in order.
+type namespaceLocks struct {
+	mu    sync.Mutex // guards locks and their users
+	locks map[string]*namespaceLock
+}
+
+type namespaceLock struct {
+	*semaphore.Weighted
+	users int // holders and waiters
+}
+
+// A lockMode is the share of a namespaceLock that a holder takes.
+type lockMode int64
+
+const (
+	sharedLock    lockMode = 1
+	exclusiveLock lockMode = math.MaxInt32
+)
+
+// lock locks a namespace, or fails at the deadline.
+func (ls *namespaceLocks) lock(ns string, mode lockMode, deadline time.Time) (unlock func(), err error) {
+	l := ls.addUser(ns, 1)
+	if !l.TryAcquire(int64(mode)) {
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		if l.Acquire(ctx, int64(mode)) != nil {
+			ls.addUser(ns, -1)
+			return nil, errRequestExpired
+		}
+	}
+	return func() {
+		l.Release(int64(mode))
+		ls.addUser(ns, -1)
+	}, nil
+}
+
+// addUser returns the lock of a namespace, which exists only while it has users.
+func (ls *namespaceLocks) addUser(ns string, delta int) *namespaceLock {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if ls.locks == nil {
+		ls.locks = map[string]*namespaceLock{}
+	}
+	if ls.locks[ns] == nil {
+		ls.locks[ns] = &namespaceLock{Weighted: semaphore.NewWeighted(int64(exclusiveLock))}
+	}
+	l := ls.locks[ns]
+	if l.users += delta; l.users == 0 {
+		delete(ls.locks, ns)
+	}
+	return l
+}
+
+// pinNamespace checks cond against the view, and returns a condition that holds only while the
+// namespace is unchanged.
+func (v *view) pinNamespace(ns string, cond condition) (condition, error) {
+	n := v.namespace(ns)
+	err := cond.check(v.currentNamespace(n))
+	if !n.exists() {
+		return condition{None: &etagList{Any: true}}, err
+	}
+	return condition{Match: &etagList{Revisions: []uint64{n.Revision}}}, err
+}
