@@ -421,97 +421,132 @@ func (v *view) verifyChainTail() {
 // all events that the caller may see.
 func (s *server) listEvents(c *request) error {
 	c.extendDeadline(maxLongPoll) // a filter that matches nothing scans the whole log
-	since, err := s.revisionParam(c, "since", 0)
-	if errors.Is(err, errGone) {
-		since = 0 // list whatever has not been trimmed
-	} else if err != nil {
-		return err
-	}
-	until, err := s.revisionParam(c, "until", latestRevision)
+	scan, err := s.parseEventScan(c)
 	if err != nil {
 		return err
 	}
-	p, err := c.parsePage('a', 50, 1000)
-	if err != nil {
-		return err
-	}
-	from := revisionEnd(until)
-	if p.from != "" {
-		if len(p.from) != eventIDSize {
-			return errInvalidCursor
-		}
-		from = decodeEventID([]byte(p.from))
-	}
-
-	filter, err := c.eventFilter()
-	if err != nil {
-		return err
-	}
-	each, err := c.uintParam("each", math.MaxUint16)
-	if err != nil {
-		return err
-	}
-	if each < 1 || each > math.MaxUint16 {
-		return errBadRequest.errorf("each must be between 1 and %d", math.MaxUint16)
-	}
-	if c.query.Has("key") {
-		each = math.MaxUint16 // the key's event can be anywhere in a revision
-	}
-
 	fresh, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
 	}
-	events := func(v *view) iter.Seq[*eventRecord] { return v.sampleEventsBackward(c.ns, from, uint16(each)) }
-	if key := c.query.Get("key"); key != "" && c.ns != "" {
-		redactions, err := s.findRedactions(c, fresh)
-		if err != nil {
+	if scan.key != "" {
+		if scan.redactions, err = s.findRedactions(c, fresh); err != nil {
 			return err
 		}
-		events = func(v *view) iter.Seq[*eventRecord] {
-			if redactions.through.before(from) { // a newer one would be missed
-				from = redactions.through
-			}
-			return v.walkKeyBackward(c.ns, key, from, redactions.byKey[key])
-		}
 	}
-	started, scannedBytes := false, 0
-	err = s.readInSteps(c, fresh, func(v *view) (more bool, err error) {
-		if !started {
-			if err := v.checkListStart(c.ns, from); err != nil {
-				return false, err
-			}
-			started = true
-		}
-		scanned := 0
-		for e := range events(v) {
-			if e.id.Rev <= since {
-				break
-			}
-			if scanned == maxEventsPerView {
-				from = e.id
-				return true, nil
-			}
-			if scannedBytes >= maxAuthorScanBytes && (c.query.Has("by") || c.query.Has("namespaces")) {
-				p.endBefore(string(e.id.appendTo(nil)))
-				break
-			}
-			scanned++
-			scannedBytes += len(e.json)
-			if !filter(e) {
-				continue
-			}
-			if !p.hasRoomFor(string(e.id.appendTo(nil))) {
-				break
-			}
-			p.add(string(e.id.appendTo(nil)), c.exposeEvent(e))
-		}
-		return false, nil
-	})
-	if err != nil {
+	if err := s.readInSteps(c, fresh, scan.step); err != nil {
 		return err
 	}
-	return p.send(c)
+	return scan.page.send(c)
+}
+
+// An eventScan fills one page of the audit log, over as many views as it needs.
+type eventScan struct {
+	ns         string        // empty for all
+	key        string        // if set, it follows only this key's history
+	redactions redactionList // of ns, if key is set
+	since      uint64        // the newest revision to leave out
+	each       uint16        // the most events to take from one revision
+	maxBytes   int           // how much to scan before it ends the page early
+	filter     eventFilter
+	expose     func(*eventRecord) []byte
+	page       *page
+
+	from         eventID // where the next step starts
+	started      bool
+	scannedBytes int
+}
+
+// parseEventScan returns the scan that a request for the audit log describes.
+func (s *server) parseEventScan(c *request) (_ *eventScan, err error) {
+	scan := &eventScan{ns: c.ns, maxBytes: math.MaxInt, expose: c.exposeEvent}
+	scan.since, err = s.revisionParam(c, "since", 0)
+	if errors.Is(err, errGone) {
+		scan.since = 0 // list whatever has not been trimmed
+	} else if err != nil {
+		return nil, err
+	}
+	until, err := s.revisionParam(c, "until", latestRevision)
+	if err != nil {
+		return nil, err
+	}
+	if scan.page, err = c.parsePage('a', 50, 1000); err != nil {
+		return nil, err
+	}
+	scan.from = revisionEnd(until)
+	if cursor := scan.page.from; cursor != "" {
+		if len(cursor) != eventIDSize {
+			return nil, errInvalidCursor
+		}
+		scan.from = decodeEventID([]byte(cursor))
+	}
+
+	if scan.filter, err = c.eventFilter(); err != nil {
+		return nil, err
+	}
+	each, err := c.uintParam("each", math.MaxUint16)
+	if err != nil {
+		return nil, err
+	}
+	if each < 1 || each > math.MaxUint16 {
+		return nil, errBadRequest.errorf("each must be between 1 and %d", math.MaxUint16)
+	}
+	scan.each = uint16(each)
+	if c.query.Has("key") {
+		scan.each = math.MaxUint16 // the key's event can be anywhere in a revision
+	}
+	if c.ns != "" {
+		scan.key = c.query.Get("key")
+	}
+	if c.query.Has("by") || c.query.Has("namespaces") {
+		scan.maxBytes = maxAuthorScanBytes
+	}
+	return scan, nil
+}
+
+// step scans what one view allows, and reports whether the page needs another step.
+func (s *eventScan) step(v *view) (more bool, err error) {
+	if !s.started {
+		if err := v.checkListStart(s.ns, s.from); err != nil {
+			return false, err
+		}
+		s.started = true
+	}
+	scanned := 0
+	for e := range s.events(v) {
+		switch {
+		case e.id.Rev <= s.since:
+			return false, nil
+		case scanned == maxEventsPerView:
+			s.from = e.id
+			return true, nil
+		case s.scannedBytes >= s.maxBytes:
+			s.page.endBefore(string(e.id.appendTo(nil)))
+			return false, nil
+		}
+		scanned++
+		s.scannedBytes += len(e.json)
+		if !s.filter(e) {
+			continue
+		}
+		cursor := string(e.id.appendTo(nil))
+		if !s.page.hasRoomFor(cursor) {
+			break
+		}
+		s.page.add(cursor, s.expose(e))
+	}
+	return false, nil
+}
+
+// events yields the candidates for the page, newest first.
+func (s *eventScan) events(v *view) iter.Seq[*eventRecord] {
+	if s.key == "" {
+		return v.sampleEventsBackward(s.ns, s.from, s.each)
+	}
+	if s.redactions.through.before(s.from) { // a newer one would be missed
+		s.from = s.redactions.through
+	}
+	return v.walkKeyBackward(s.ns, s.key, s.from, s.redactions.byKey[s.key])
 }
 
 // exposeEvent returns an event as the response carries it, and marks its namespace as read. With
