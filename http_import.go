@@ -300,6 +300,11 @@ func (f *parsedFile) keepText(isSelected func(key string) bool) {
 // for those that it could not have set: secrets and recipients or, for a verbatim .env file, the
 // keys that have no variable.
 func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (changes []change, notes responseExtras, err error) {
+	if f.verbatim {
+		changes, err = f.planVerbatim(stored, prune)
+		return changes, responseExtras{Notes: f.notes}, err
+	}
+
 	// A client that parsed the file has selected the secrets to replace by encrypting them.
 	isTyped := f.format == formatTyped
 	list, hasList := f.values[recipientsKey]
@@ -307,79 +312,115 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 		return nil, notes, errConflict.errorf("%s differs from the stored list, which an import never changes; "+
 			"encrypt for the stored recipients and try again", recipientsKey)
 	}
-	isProtected := func(key string) bool {
-		return !f.verbatim && (isEncrypted(stored[key].Value) || key == recipientsKey)
+	f.values = maps.Clone(f.values)
+	f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
+
+	plan := importPlan{file: f, stored: stored}
+	if err := plan.setValues(); err != nil {
+		return nil, notes, err
 	}
-	var variables keySet // only for a verbatim .env file, which must not leave a variable ambiguous
-	if f.verbatim && f.format == formatEnv {
+	if err := plan.settleOthers(prune); err != nil {
+		return nil, notes, err
+	}
+	return plan.changes, plan.notes(), nil
+}
+
+// planVerbatim is planImport for a verbatim file. A .env file must not leave a variable ambiguous.
+func (f parsedFile) planVerbatim(stored map[string]typedValue, prune bool) (changes []change, _ error) {
+	isEnv := f.format == formatEnv
+	var variables keySet
+	if isEnv {
 		variables = newKeySet(maps.Keys(stored))
 		if err := variables.names.check(); err != nil && prune {
-			return nil, notes, err
+			return nil, err
 		}
-		isProtected = func(key string) bool { return variables.names.keys[envName(key)] != key }
 	}
-	if !f.verbatim {
-		f.values = maps.Clone(f.values)
-		f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
-	}
-
-	var kept, omitted, displaced []string
 	for _, key := range slices.Sorted(maps.Keys(f.values)) {
-		switch v := f.values[key]; {
-		case v.Value != redactedValue || f.verbatim:
-			changes = append(changes, change{key, &v.Value, v.Type})
-		case isEncrypted(stored[key].Value):
-			kept = append(kept, key)
+		changes = append(changes, change{key, new(f.values[key].Value), f.values[key].Type})
+	}
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		_, isImported := f.values[key]
+		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		isSettable := !isEnv || variables.names.keys[envName(key)] == key
+		if !isImported && (isDeleted || prune && isSettable) {
+			changes = append(changes, change{Key: key})
+		}
+	}
+	if isEnv {
+		return changes, variables.namesAfter(changes).check()
+	}
+	return changes, nil
+}
+
+// An importPlan is what becomes of each key when a file that is not verbatim is imported.
+type importPlan struct {
+	file   parsedFile
+	stored map[string]typedValue
+
+	changes   []change
+	kept      []string // secrets that the import would otherwise replace or delete
+	omitted   []string // keys that the file lacks, and that stay
+	displaced []string // keys that are deleted to make room for an imported one
+	after     []string // the keys of the namespace afterwards
+}
+
+// setValues plans the keys that the file has.
+func (p *importPlan) setValues() error {
+	for _, key := range slices.Sorted(maps.Keys(p.file.values)) {
+		p.after = append(p.after, key)
+		switch v := p.file.values[key]; {
+		case v.Value != redactedValue:
+			p.changes = append(p.changes, change{key, &v.Value, v.Type})
+		case isEncrypted(p.stored[key].Value):
+			p.kept = append(p.kept, key)
 		default:
-			return nil, notes, errConflict.quotef(`%s is not an existing secret, so %s is not a valid value; `+
+			return errConflict.quotef(`%s is not an existing secret, so %s is not a valid value; `+
 				`use "confman copy" to copy secrets`, truncate(key, 100), redactedValue)
 		}
 	}
+	return nil
+}
 
-	after, relativeOf := slices.Collect(maps.Keys(f.values)), f.relatives()
-	for _, key := range slices.Sorted(maps.Keys(stored)) {
-		if _, imported := f.values[key]; imported {
+// settleOthers plans the stored keys that the file lacks.
+func (p *importPlan) settleOthers(prune bool) error {
+	relativeOf := p.file.relatives()
+	for _, key := range slices.Sorted(maps.Keys(p.stored)) {
+		if _, isImported := p.file.values[key]; isImported {
 			continue
 		}
-		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		isProtected := isEncrypted(p.stored[key].Value) || key == recipientsKey
 		switch relative := relativeOf(key); {
-		case relative != "" && isProtected(key):
-			return nil, notes, errConflict.quotef("importing %s would delete %s, which holds a secret or its recipients, "+
+		case relative != "" && isProtected:
+			return errConflict.quotef("importing %s would delete %s, which holds a secret or its recipients, "+
 				"so nothing was changed; delete that key first, or remove %[1]s from the file",
 				truncate(relative, 100), truncate(key, 100))
 		case relative != "":
-			displaced = append(displaced, key)
-			fallthrough
-		case isDeleted || prune && !isProtected(key):
-			changes = append(changes, change{Key: key})
+			p.changes, p.displaced = append(p.changes, change{Key: key}), append(p.displaced, key)
+		case prune && !isProtected:
+			p.changes = append(p.changes, change{Key: key})
+		case key == recipientsKey:
+			p.after = append(p.after, key)
+		case prune:
+			p.after, p.kept = append(p.after, key), append(p.kept, key)
 		default:
-			after = append(after, key)
-			switch {
-			case f.verbatim || key == recipientsKey:
-			case prune:
-				kept = append(kept, key)
-			default:
-				omitted = append(omitted, key)
-			}
+			p.after, p.omitted = append(p.after, key), append(p.omitted, key)
 		}
 	}
+	return nil
+}
 
-	notes.Notes = f.notes
-	notes.addNote(codeSecretsKept, kept,
-		"kept the existing secrets "+joinKeys(kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
-	if omitted != nil {
-		notes.Notes = append(notes.Notes, "kept the keys that the file lacks: "+joinKeys(omitted))
+func (p *importPlan) notes() (notes responseExtras) {
+	notes.Notes = p.file.notes
+	notes.addNote(codeSecretsKept, p.kept,
+		"kept the existing secrets "+joinKeys(p.kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
+	if p.omitted != nil {
+		notes.Notes = append(notes.Notes, "kept the keys that the file lacks: "+joinKeys(p.omitted))
 	}
-	if displaced != nil {
-		notes.Notes = append(notes.Notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))
+	if p.displaced != nil {
+		notes.Notes = append(notes.Notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(p.displaced))
 	}
-	switch {
-	case !f.verbatim:
-		notes.Notes = append(notes.Notes, f.sharedVariableNotes(after, stored)...)
-	case f.format == formatEnv:
-		err = variables.namesAfter(changes).check()
-	}
-	return changes, notes, err
+	notes.Notes = append(notes.Notes, p.file.sharedVariableNotes(p.after, p.stored)...)
+	return notes
 }
 
 // relatives returns a function that finds the key of the file that displaces a stored key: one of
