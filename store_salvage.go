@@ -26,25 +26,8 @@ import (
 // salvage replays the data directory dir into the backup file name. The directory may hold the only
 // copy of the data, so salvage only reads it, and works in a temporary directory beside the backup.
 func salvage(dir, name string, stdout io.Writer) error {
-	_, err := os.Stat(filepath.Join(dir, "raft.db"))
-	if !errors.Is(err, fs.ErrNotExist) && err != nil {
-		return err
-	}
-	if err != nil && !fileExists(filepath.Join(dir, "state.db")) {
-		return fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
-	}
-	if name == "-" {
-		return usageErrorf("cannot write a backup to standard output")
-	}
-	dir, err1 := filepath.Abs(resolveSymlinks(dir))
-	path, err2 := filepath.Abs(resolveSymlinks(name))
-	if err := errors.Join(err1, err2); err != nil {
-		return err
-	}
-	if strings.HasPrefix(path, dir+string(filepath.Separator)) {
-		return usageErrorf("%s is inside the node's data directory; write the backup elsewhere", name)
-	}
-	if err := checkOverwritesBackup(name); err != nil {
+	dir, path, err := salvagePaths(dir, name)
+	if err != nil {
 		return err
 	}
 	// Unlike lockDir, this does not write to the file. A copy of the directory may lack it.
@@ -70,53 +53,94 @@ func salvage(dir, name string, stdout io.Writer) error {
 	defer func() { st.db.Close() }() // restoring a snapshot replaces st.db
 	r := openReplay(st)
 	defer r.close()
-	damage := r.run()
+
+	damage := replayAll(r, st, dir)
+	if st.applied().Revision == 0 {
+		return cmp.Or(damage, fmt.Errorf("%s holds no changes; try another node or an earlier backup", dir))
+	}
+	if damage != nil {
+		return writePartialBackup(st, name+".partial", damage)
+	}
+	revision, err := writeSalvagedBackup(st, name)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(stdout, "revision %d is in %s; the log ends at term %d, index %d\n"+
+		"Restore the backup with the highest term, or if the terms are equal, the highest index.\n"+
+		"Its last changes may never have been acknowledged to a client; review them with \"confman log\".\n",
+		revision, name, r.term, max(st.applied().index, r.snapshot.Index))
+	return err
+}
+
+// salvagePaths checks the arguments of salvage, and returns them as absolute paths.
+func salvagePaths(dir, name string) (absDir, absName string, _ error) {
+	_, err := os.Stat(filepath.Join(dir, "raft.db"))
+	switch {
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return "", "", err
+	case err != nil && !fileExists(filepath.Join(dir, "state.db")):
+		return "", "", fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
+	case name == "-":
+		return "", "", usageErrorf("cannot write a backup to standard output")
+	}
+	absDir, err1 := filepath.Abs(resolveSymlinks(dir))
+	absName, err2 := filepath.Abs(resolveSymlinks(name))
+	if err := errors.Join(err1, err2); err != nil {
+		return "", "", err
+	}
+	if strings.HasPrefix(absName, absDir+string(filepath.Separator)) {
+		return "", "", usageErrorf("%s is inside the node's data directory; write the backup elsewhere", name)
+	}
+	return absDir, absName, checkOverwritesBackup(name)
+}
+
+// replayAll brings st as far as the Raft files and the state.db of dir allow. It returns the damage
+// that kept it from the end of the log.
+func replayAll(r *replay, st *store, dir string) (damage error) {
+	damage = r.run()
 	isAhead, stateErr := restoreStateFile(st, dir)
 	if isAhead && stateErr == nil {
 		damage = r.run()
 	} else if isAhead && damage == nil {
 		damage = errors.New("the Raft log ends before state.db does")
 	}
-	if damage != nil {
-		cause, _, _ := strings.Cut(strings.ReplaceAll(damage.Error(), work, dir), "; ") // the rest is advice for a node
-		if stateErr != nil {
-			cause += fmt.Sprintf(", and state.db is unusable (%v)", stateErr)
-		}
-		damage = fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, cause)
+	if damage == nil {
+		return nil
 	}
-	if st.applied().Revision == 0 {
-		return cmp.Or(damage, fmt.Errorf("%s holds no changes; try another node or an earlier backup", dir))
+	cause, _, _ := strings.Cut(strings.ReplaceAll(damage.Error(), st.dir, dir), "; ") // the rest is advice for a node
+	if stateErr != nil {
+		cause += fmt.Sprintf(", and state.db is unusable (%v)", stateErr)
 	}
-	if damage != nil { // what precedes the damage may be all there is, but must not pass for complete
-		name += ".partial"
-		if err := checkOverwritesBackup(name); err != nil {
-			return fmt.Errorf("%w; %v", damage, err)
-		}
-	}
+	return fmt.Errorf("replay %s: %s; try another node or an earlier backup", dir, cause)
+}
 
-	state, h, err := st.copyState()
+// writePartialBackup saves what precedes the damage, which may be all there is. That must not pass
+// for a complete backup, so it always returns an error.
+func writePartialBackup(st *store, name string, damage error) error {
+	if err := checkOverwritesBackup(name); err != nil {
+		return fmt.Errorf("%w; %v", damage, err)
+	}
+	revision, err := writeSalvagedBackup(st, name)
 	if err != nil {
 		return err
 	}
+	return fmt.Errorf("%w; %s has only the changes through revision %d", damage, name, revision)
+}
+
+// writeSalvagedBackup writes a backup of st to the file name, and returns its revision.
+func writeSalvagedBackup(st *store, name string) (revision uint64, _ error) {
+	state, h, err := st.copyState()
+	if err != nil {
+		return 0, err
+	}
 	defer state.Close()
-	err = replaceFile(name, func(f *os.File) error {
+	return h.revision, replaceFile(name, func(f *os.File) error {
 		if err := f.Chmod(0o600); err != nil { // it has the mode of the file that it replaces
 			return err
 		}
 		_, err := io.Copy(f, io.MultiReader(strings.NewReader(h.line()), state))
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	if damage != nil {
-		return fmt.Errorf("%w; %s has only the changes through revision %d", damage, name, h.revision)
-	}
-	_, err = fmt.Fprintf(stdout, "revision %d is in %s; the log ends at term %d, index %d\n"+
-		"Restore the backup with the highest term, or if the terms are equal, the highest index.\n"+
-		"Its last changes may never have been acknowledged to a client; review them with \"confman log\".\n",
-		h.revision, name, r.term, max(st.applied().index, r.snapshot.Index))
-	return err
 }
 
 // checkOverwritesBackup returns an error if the file name holds anything but a backup.
