@@ -1,4 +1,4 @@
-// Tests of the Raft transport's workarounds and of authentication on the Raft port.
+// Tests of the Raft transport's workarounds.
 
 package main
 
