@@ -199,7 +199,7 @@ func (s *supervisor) receiveResult(r probeResult) {
 	if s.inPlace {
 		s.restoreInPlace()
 	} else {
-		s.restart()
+		s.restart(phaseRestarting)
 	}
 }
 
