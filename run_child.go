@@ -1,12 +1,10 @@
-// This file starts the child process of "confman run", passes on how it exited, and infers from its
-// standard streams whether it is a job.
+// This file starts the child process of "confman run", and passes on how it exited.
 
 package main
 
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -141,84 +139,30 @@ func (e signalError) reraise(isInit bool) error {
 	return exitStatus(128 + int(sig))
 }
 
-// A jobDetector infers from the standard streams whether the child is a job, when no flag says so.
-// A job must not be restarted: it would repeat its output, lose the input it has consumed, or
-// interrupt an interactive user. Once the child looks like a job, it stays one.
-//
-// A nil *jobDetector never detects a job.
-type jobDetector struct {
-	reason string // completes "the application ..."; empty while the child may be a service
-
-	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
-	inputArrived func() bool // set if stdin is a pipe or a socket
-}
-
-// newJobDetector must be called before the child starts.
-func newJobDetector() *jobDetector {
-	d := &jobDetector{stdinOffset: -1}
-	if stdoutIsOutputFile() {
-		d.reason = "writes to a file"
-	}
-
-	stdin, err := os.Stdin.Stat()
-	if err != nil {
-		return d
-	}
-	if stdin.Mode().IsRegular() {
-		d.stdinOffset, _ = os.Stdin.Seek(0, io.SeekCurrent)
-	}
-	// A pipe alone proves nothing: process managers and cron give services one that stays empty.
-	if stdin.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
-		d.inputArrived, err = watchInput()
-		if err != nil && d.reason == "" { // running a job twice is worse than not restarting a service
-			d.reason = "has an input pipe or socket that cannot be watched"
-		}
-	}
-	return d
-}
-
-// stdoutIsOutputFile reports whether stdout is a file other than a log, as in
-// "confman run web -- pg_dump >dump". A log is opened for appending, or also receives stderr.
-func stdoutIsOutputFile() bool {
-	stdout, err := os.Stdout.Stat()
-	if err != nil || !stdout.Mode().IsRegular() || isAppendMode(os.Stdout) {
-		return false
-	}
-	stderr, err := os.Stderr.Stat()
-	return err != nil || !os.SameFile(stdout, stderr)
-}
-
-// check looks for new evidence that the child is a job.
-func (d *jobDetector) check() {
-	if d == nil || d.reason != "" {
-		return
-	}
-	if d.stdinOffset >= 0 {
-		if offset, err := os.Stdin.Seek(0, io.SeekCurrent); err == nil && offset != d.stdinOffset {
-			d.reason = "reads a file"
-		}
-	}
-	if d.inputArrived != nil && d.inputArrived() {
-		d.reason = "reads its input"
-	}
-	if childUsesTerminal() {
-		d.reason = "uses the terminal"
-	}
-}
-
-func (d *jobDetector) isJob() bool { return d != nil && d.reason != "" }
-
 // A noticeQueue prints warnings. It holds them back while the child is drawing on the terminal or
 // prompting for a password.
 type noticeQueue struct {
+	retry <-chan time.Time // receives when it is time to call tryFlush; see startRetrying
+
 	mu    sync.Mutex // protects lines
 	lines []string
+}
+
+// startRetrying must be called before a child can take over the terminal.
+func (q *noticeQueue) startRetrying() {
+	if hasTerminal() {
+		q.retry = time.Tick(time.Second)
+	}
 }
 
 func (q *noticeQueue) add(format string, args ...any) {
 	q.mu.Lock()
 	q.lines = append(q.lines, fmt.Sprintf(format, args...))
 	q.mu.Unlock()
+	q.tryFlush()
+}
+
+func (q *noticeQueue) tryFlush() {
 	if canPrintNotice() {
 		q.flush()
 	}

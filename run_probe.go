@@ -225,7 +225,7 @@ func (s *supervisor) passProbation() {
 
 // cacheGoodSettings caches the current settings as the fallback for the next start.
 func (s *supervisor) cacheGoodSettings() {
-	if s.isService || s.restarted {
+	if !s.once && !s.detector.isUnproven() {
 		// An unwritable cache was reported when the settings were fetched.
 		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
 	}

@@ -565,7 +565,7 @@ func TestJobDetectorFastReader(t *testing.T) {
 				if when == "before" {
 					send()
 				}
-				d := newJobDetector()
+				d := newJobDetector(nil, new(noticeQueue))
 				d.reason = "" // standard output may be a file
 				if when == "after" {
 					send()
@@ -588,7 +588,7 @@ func TestJobDetectorFastReader(t *testing.T) {
 			must(t, syscall.Setfsuid(65534))
 			defer syscall.Setfsuid(0)
 		}
-		if d := newJobDetector(); !strings.Contains(d.reason, "cannot be watched") {
+		if d := newJobDetector(nil, new(noticeQueue)); !strings.Contains(d.reason, "cannot be watched") {
 			t.Errorf("reason = %q, want the unwatched input", d.reason)
 		}
 	})
