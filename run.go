@@ -156,25 +156,22 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 	} else {
 		err = s.chooseInitialSettings()
 	}
+	exit := exitCrashed
 	switch {
 	case err != nil:
-	case len(s.command) == 0 && s.once:
+	case s.app.isSidecar() && s.once:
 		err = s.installCurrent()
-	case len(s.command) == 0:
-		err = s.runSidecar(ctx)
+	case s.app.isSidecar():
+		exit, err = s.runSidecar(ctx)
 	case s.once && !isInit && runtime.GOOS != "windows":
 		if err = s.installCurrent(); err == nil {
-			err = reportStartError(s.command[0], execCommand(newCommand(s.command, s.current.commandEnv()), s.ignored))
+			err = reportStartError(s.app.command[0], execCommand(newCommand(s.app.command, s.current.commandEnv()), s.signals.ignored))
 		}
 	default:
-		s.setUp(ctx)
-		err = s.run()
-		s.systemd.close()
+		exit, err = s.runCommand(ctx)
 	}
-	if s.rolling && s.wasStopped {
-		s.link.leave(exitStopped)
-	} else if s.rolling {
-		s.link.leave(exitCrashed)
+	if s.rolling {
+		s.link.leave(exit)
 	}
 	if sig, ok := errors.AsType[signalError](err); ok {
 		return sig.reraise(isInit)

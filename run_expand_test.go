@@ -129,11 +129,11 @@ func TestExpandReasons(t *testing.T) {
 		}
 	}
 
-	s := &supervisor{client: clientWithFiles("conf=conf"), child: new(child)}
-	s.started = expandingLayers(s.client, "U = ${A:-0}; conf = c | A = 1; B = 2")
-	s.current = expandingLayers(s.client, "U = ${B:-0}; conf = c | A = 1; B = 2")
-	if s.findStaleVariables(); !strings.HasSuffix(s.stale[0], ": U") || s.stale[1] != "" {
-		t.Errorf("got the stale variables %q, want U in the first layer", s.stale)
+	client := clientWithFiles("conf=conf")
+	r := reloader{started: expandingLayers(client, "U = ${A:-0}; conf = c | A = 1; B = 2")}
+	current := expandingLayers(client, "U = ${B:-0}; conf = c | A = 1; B = 2")
+	if r.findStaleVariables(current, new(noticeQueue)); !strings.HasSuffix(r.stale[0], ": U") || r.stale[1] != "" {
+		t.Errorf("got the stale variables %q, want U in the first layer", r.stale)
 	}
 }
 

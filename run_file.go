@@ -256,17 +256,11 @@ func waitOrKill(cmd *exec.Cmd, timeout time.Duration, stop <-chan os.Signal) (er
 	return err
 }
 
-// stopSignals returns the signals that ask the supervisor to exit.
-func (s *supervisor) stopSignals() []os.Signal {
-	all := []os.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}
-	return slices.DeleteFunc(all, func(sig os.Signal) bool { return slices.Contains(s.ignored, sig) })
-}
-
 // installCurrent installs the files before a start. If that fails, it falls back to earlier
 // settings while there are any.
 func (s *supervisor) installCurrent() error {
 	for {
-		err := s.files.install(s.current, s.stopSignals())
+		err := s.files.install(s.current, s.signals.stopSignals())
 		if _, ok := errors.AsType[installError](err); !ok || len(s.fallbacks) == 0 {
 			return err
 		}
@@ -294,7 +288,7 @@ func (s *supervisor) restoreInPlace() {
 // repairFiles retries the changes to the files that have failed for a reason that may pass.
 func (s *supervisor) repairFiles() {
 	switch {
-	case s.phase != phaseRunning || s.detector.isJob():
+	case s.app.phase != phaseRunning || s.detector.isJob():
 	case s.mustRestore:
 		s.restoreInPlace()
 	default:
@@ -329,17 +323,16 @@ func (s *supervisor) setFileError(err error) {
 }
 
 // runSidecar maintains the files until it is asked to exit.
-func (s *supervisor) runSidecar(ctx context.Context) error {
-	signal.Notify(s.signals, s.stopSignals()...)
+func (s *supervisor) runSidecar(ctx context.Context) (exitState, error) {
+	s.signals.catchStops()
 	s.startWatching(ctx)
 	if err := s.installCurrent(); err != nil {
 		if _, stopped := errors.AsType[signalError](err); stopped {
-			return nil
+			err = nil
 		}
-		return err
+		return exitCrashed, err
 	}
 	s.startProbation()
 	s.supervise()
-	s.wasStopped = true
-	return nil
+	return exitStopped, nil
 }

@@ -204,16 +204,15 @@ func TestFileFailureReasons(t *testing.T) {
 // TestStaleVariableReasons checks that a report names only the stale variables of its own layer.
 func TestStaleVariableReasons(t *testing.T) {
 	t.Parallel()
-	s := &supervisor{client: new(apiClient), child: new(child)}
-	s.client.delivery.addFile("conf=conf")
+	client := clientWithFiles("conf=conf")
 	with := func(internal, text string) (ls layers) {
 		for _, entries := range []map[string]typedValue{{"INTERNAL": {internal, "string"}}, {"TEXT": {text, "string"}}} {
-			ls = append(ls, s.client.prepareLayer(reference{ns: "web"}, layer{Entries: entries}).decrypt())
+			ls = append(ls, client.prepareLayer(reference{ns: "web"}, layer{Entries: entries}).decrypt())
 		}
 		return ls
 	}
-	s.started, s.current = with("1", "1"), with("2", "2")
-	if s.findStaleVariables(); !strings.HasSuffix(s.stale[0], ": INTERNAL") || !strings.HasSuffix(s.stale[1], ": TEXT") {
-		t.Errorf("got reasons %q, want one variable in each", s.stale)
+	r := reloader{started: with("1", "1")}
+	if r.findStaleVariables(with("2", "2"), new(noticeQueue)); !strings.HasSuffix(r.stale[0], ": INTERNAL") || !strings.HasSuffix(r.stale[1], ": TEXT") {
+		t.Errorf("got reasons %q, want one variable in each", r.stale)
 	}
 }

@@ -286,8 +286,8 @@ func TestRunKillsDescendants(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-child.exited
-	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
-	if p.forwardSignal(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
+	p := &application{phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
+	if p.forward(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
 		t.Errorf("after SIGTERM: got %+v, want phaseStopping and no kill timer", p)
 	}
 }

@@ -148,7 +148,7 @@ type judge struct {
 // startProbation begins to judge the current settings, which the application has just received.
 func (s *supervisor) startProbation() {
 	s.stopJudging()
-	s.signalled, s.mustRestore, s.fileErr = false, false, nil
+	s.mustRestore, s.fileErr = false, nil
 	s.probationEnd = time.Now().Add(s.probation)
 	s.setHealth(healthTrying, "")
 
