@@ -364,7 +364,7 @@ func changedNames[V comparable](before, after map[string]V) (names []string) {
 }
 
 // cachePath returns the cache file of a namespace. Without a service key, the file holds the
-// settings that were fetched last, for offline starts. With one (see supervisor.cacheKey), it holds
+// settings that were fetched last, for offline starts. With one (see serviceCache.key), it holds
 // the last known good settings of that service, for rollbacks. Only the user can read the files,
 // and secrets in them stay encrypted.
 //
@@ -433,6 +433,29 @@ func (c *apiClient) evictCache(namespaces references, service ...string) {
 		}
 	}
 }
+
+// A serviceCache holds the last good settings of one service, as the fallback for its next start.
+type serviceCache struct {
+	client     *apiClient
+	namespaces references
+	command    []string
+}
+
+// key distinguishes this service from others on the machine.
+func (c serviceCache) key() []string {
+	key := append([]string{c.namespaces.String()}, c.command...)
+	for _, f := range c.client.delivery.files {
+		key = append(key, f.key, f.target())
+	}
+	return key
+}
+
+func (c serviceCache) read() (layers, error) { return c.client.readCache(c.namespaces, c.key()...) }
+
+// write ignores errors, because an unwritable cache was reported when the settings were fetched.
+func (c serviceCache) write(good layers) { c.client.writeCache(c.namespaces, good, c.key()...) }
+
+func (c serviceCache) evict() { c.client.evictCache(c.namespaces, c.key()...) }
 
 // The -allow flag of run and get, which limits the variables that a layer may supply. Without it,
 // anyone who can write a layer can run code in the application.

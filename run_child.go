@@ -127,6 +127,8 @@ type signalError syscall.Signal
 
 func (e signalError) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
 
+func isSignalError(err error) bool { return errors.As(err, new(signalError)) }
+
 // reraise terminates this process with the same signal, so that scripts, make and systemd see what
 // they would see without the supervisor. PID 1 cannot die from a signal, and a core dump of the
 // supervisor would be useless, so in those cases it returns the shell's status, 128+n.

@@ -1,5 +1,4 @@
-// This file keeps the files of "confman run -file" up to date, checks them with -validate, and
-// implements the sidecar mode, which has no command.
+// This file keeps the files of "confman run -file" up to date, and checks them with -validate.
 
 package main
 
@@ -118,7 +117,7 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 			warnf("cannot restore %s: %v", r.path, err)
 		}
 	}
-	if _, interrupted := errors.AsType[signalError](err); interrupted {
+	if isSignalError(err) {
 		return err
 	}
 	return installError{err, rejection == nil}
@@ -229,7 +228,7 @@ func (w *fileWriter) runValidator(env map[string]string, stagedFile string, stop
 		return fmt.Errorf("cannot run -validate: %w", err)
 	}
 	switch err := waitOrKill(cmd, validateTimeout, stop); {
-	case err == nil || errors.As(err, new(signalError)):
+	case err == nil || isSignalError(err):
 		return err
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("-validate did not finish within %v", validateTimeout)
@@ -256,83 +255,77 @@ func waitOrKill(cmd *exec.Cmd, timeout time.Duration, stop <-chan os.Signal) (er
 	return err
 }
 
-// installCurrent installs the files before a start. If that fails, it falls back to earlier
-// settings while there are any.
-func (s *supervisor) installCurrent() error {
-	for {
-		err := s.files.install(s.current, s.signals.stopSignals())
-		if _, ok := errors.AsType[installError](err); !ok || len(s.fallbacks) == 0 {
-			return err
-		}
-		warnf("%v; using the previous settings until the next change", err)
-		s.reject(err.Error())
+// A fileKeeper installs the files of a supervisor, and remembers what is wrong with them.
+type fileKeeper struct {
+	writer      fileWriter
+	files       []managedFile
+	stopSignals []os.Signal // interrupt an installation
+	notices     *noticeQueue
+	repairDue   <-chan time.Time // receives when it is time to check the files; see startChecking
+
+	err         error // why the files do not hold the current settings
+	mustRestore bool  // the files still hold settings that were rolled back
+	mustRetry   bool  // the latest settings failed only because their files could not be written
+}
+
+func (k *fileKeeper) startChecking() {
+	if k.files != nil {
+		k.repairDue = time.Tick(2 * time.Second)
 	}
 }
 
-// restoreInPlace gives a running application the settings that it has been rolled back to.
-func (s *supervisor) restoreInPlace() {
-	err := s.installCurrent()
+// install is fileWriter.install.
+func (k *fileKeeper) install(ls layers) error { return k.writer.install(ls, k.stopSignals) }
+
+// installChange validates and installs new settings for a running application. If that fails, it
+// warns, unless a signal interrupted it or the files are still unwritable.
+func (k *fileKeeper) installChange(next layers) error {
+	err := next.validate()
 	if err == nil {
-		s.reload()
-		return
+		err = k.install(next)
 	}
-	s.stopJudging()
-	s.releaseRestartLock()
-	s.setFileError(fmt.Errorf("cannot restore the previous files: %w", err))
-	if !s.mustRestore {
-		s.keepFailing(s.fileErr.Error())
+	failed, _ := errors.AsType[installError](err)
+	isRepeat := k.mustRetry && failed.mayPass
+	k.mustRetry = failed.mayPass
+	if err != nil && !isRepeat && !isSignalError(err) {
+		k.notices.add("%v; keeping the current settings", err)
 	}
-	s.mustRestore = true
+	return err
 }
 
-// repairFiles retries the changes to the files that have failed for a reason that may pass.
-func (s *supervisor) repairFiles() {
-	switch {
-	case s.app.phase != phaseRunning || s.detector.isJob():
-	case s.mustRestore:
-		s.restoreInPlace()
-	default:
-		s.recreateDeletedFiles()
-		if s.mustRetry && !s.rolling && s.tryRestartLock() { // with -rolling, the leader grants another turn
-			s.apply(s.latest)
-		}
-	}
+// cancelRetry forgets a change that could not be written, because another has replaced it.
+func (k *fileKeeper) cancelRetry() { k.mustRetry = false }
+
+// markCurrent records that the files hold the current settings.
+func (k *fileKeeper) markCurrent() { k.err, k.mustRestore = nil, false }
+
+// failRestore records why the files could not be rolled back. It reports whether that was the first
+// attempt.
+func (k *fileKeeper) failRestore(err error) (isFirst bool) {
+	k.setError(fmt.Errorf("cannot restore the previous files: %w", err))
+	isFirst, k.mustRestore = !k.mustRestore, true
+	return isFirst
 }
 
-// recreateDeletedFiles writes the files that someone has deleted. It leaves those that were edited.
-func (s *supervisor) recreateDeletedFiles() {
-	for i, f := range s.client.delivery.files {
+// recreateDeleted writes the files that someone has deleted. It leaves those that were edited.
+func (k *fileKeeper) recreateDeleted() {
+	for i, f := range k.files {
 		if _, err := os.Stat(f.path); !errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		if err := s.files.write(f, s.files.installed[i]); err != nil {
-			s.setFileError(err)
+		if err := k.writer.write(f, k.writer.installed[i]); err != nil {
+			k.setError(err)
 			return
 		}
-		s.notices.add("%s was deleted; wrote it again", f.path)
+		k.notices.add("%s was deleted; wrote it again", f.path)
 	}
-	s.fileErr = nil
+	k.err = nil
 }
 
-// setFileError sets fileErr, and warns unless it has that error already.
-func (s *supervisor) setFileError(err error) {
-	if s.fileErr == nil || s.fileErr.Error() != err.Error() {
-		s.notices.add("%v", err)
+// setError sets err, and warns unless it has that error already.
+func (k *fileKeeper) setError(err error) {
+	if k.err == nil || k.err.Error() != err.Error() {
+		k.notices.add("%v", err)
 	}
-	s.fileErr = err
-}
-
-// runSidecar maintains the files until it is asked to exit.
-func (s *supervisor) runSidecar(ctx context.Context) (exitState, error) {
-	s.signals.catchStops()
-	s.startWatching(ctx)
-	if err := s.installCurrent(); err != nil {
-		if _, stopped := errors.AsType[signalError](err); stopped {
-			err = nil
-		}
-		return exitCrashed, err
-	}
-	s.startProbation()
-	s.supervise()
-	return exitStopped, nil
+	k.err = err
 }

@@ -1,5 +1,5 @@
-// This file runs the -probe of an application, and acts on the verdicts. The rules for those are in
-// run_instance.go.
+// This file runs the -probe of an application, and judges its health. The rules for the verdicts
+// are in run_instance.go.
 
 package main
 
@@ -138,95 +138,51 @@ func judgeHealth(ctx context.Context, period time.Duration, probe func() error, 
 	}
 }
 
-// A judge runs judgeHealth for a supervisor.
+// A judge runs judgeHealth in the background.
 type judge struct {
-	probationEnd time.Time // when the -healthy period ends; zero before the first start
-	results      chan probeResult
-	cancelJudge  func() // stops judgeHealth and waits for it; nil before the first start
+	period time.Duration // -healthy
+	probe  *healthProbe  // may be nil
+
+	periodEnd time.Time        // zero before the first start
+	results   chan probeResult // nil while it is stopped
+	cancel    func()           // stops judgeHealth and waits for it; nil before the first start
 }
 
-// startProbation begins to judge the current settings, which the application has just received.
-func (s *supervisor) startProbation() {
-	s.stopJudging()
-	s.mustRestore, s.fileErr = false, nil
-	s.probationEnd = time.Now().Add(s.probation)
-	s.setHealth(healthTrying, "")
+// start begins to judge the settings that the application has just received, instead of any others.
+func (j *judge) start(ls layers) {
+	j.stop()
+	j.periodEnd = time.Now().Add(j.period)
 
 	ctx, cancel := context.WithCancel(context.Background())
 	var probe func() error
-	if s.probe != nil {
-		env := s.current.commandEnv()
-		probe = func() error { return s.probe.check(ctx, env) }
+	if j.probe != nil {
+		env := ls.commandEnv()
+		probe = func() error { return j.probe.check(ctx, env) }
 	}
 	results := make(chan probeResult)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		judgeHealth(ctx, s.probation, probe, func(r probeResult) {
+		judgeHealth(ctx, j.period, probe, func(r probeResult) {
 			select {
 			case results <- r:
 			case <-ctx.Done():
 			}
 		})
 	})
-	s.results, s.cancelJudge = results, func() { cancel(); wg.Wait() }
+	j.results, j.cancel = results, func() { cancel(); wg.Wait() }
 }
 
-func (j *judge) stopJudging() {
-	if j.cancelJudge != nil {
-		j.cancelJudge()
+func (j *judge) stop() {
+	if j.cancel != nil {
+		j.cancel()
 	}
 	j.results = nil
 }
 
-// receiveResult acts on a report of judgeHealth.
-func (s *supervisor) receiveResult(r probeResult) {
-	if r.verdict == healthOK {
-		s.passProbation()
-		return
+// resultsIn returns the results that count in a phase. An application that is exiting proves nothing.
+func (j *judge) resultsIn(p phase) <-chan probeResult {
+	if p != phaseRunning {
+		return nil
 	}
-	s.miss()
-	switch {
-	case r.verdict == "":
-		return
-	case s.mayReturn():
-		s.notices.add("%v after %s; using the previous settings until the next change", r.err, s.reject(r.err.Error()))
-	case !s.tryLatest(r.err):
-		s.notices.add("%v; keeping the current settings, and probing until it passes", r.err)
-		s.releaseRestartLock()
-		s.keepFailing(r.err.Error())
-		return
-	}
-	if s.inPlace {
-		s.restoreInPlace()
-	} else {
-		s.restart(phaseRestarting)
-	}
-}
-
-// passProbation records that the application works. With -rolling, the probes continue.
-func (s *supervisor) passProbation() {
-	s.releaseRestartLock()
-	if s.unhealthy != "" {
-		s.notices.add("-probe now passes")
-	}
-	tryAgain := s.pass()
-	if !s.status.OnTrial {
-		s.cacheGoodSettings()
-	}
-	if s.rolling {
-		return
-	}
-	s.stopJudging()
-	if tryAgain {
-		s.attempted = s.current
-		s.scheduleUpdate()
-	}
-}
-
-// cacheGoodSettings caches the current settings as the fallback for the next start.
-func (s *supervisor) cacheGoodSettings() {
-	if !s.once && !s.detector.isUnproven() {
-		// An unwritable cache was reported when the settings were fetched.
-		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
-	}
+	return j.results
 }
