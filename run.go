@@ -151,28 +151,22 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 	s := newSupervisor(&c.apiClient, c.options, c.refs, latest, args[1:])
 	isInit := os.Getpid() == 1 // a container's init process has to stay and reap orphans
 	runtime.LockOSThread()     // a child is killed when the thread that started it exits; see setProcAttr
-	if s.rolling {
-		err = s.joinGroup(ctx)
-	} else {
-		err = s.chooseInitialSettings()
-	}
+	err = s.chooseInitialSettings(ctx)
 	exit := exitCrashed
 	switch {
 	case err != nil:
-	case s.app.isSidecar() && s.once:
+	case s.app.isSidecar() && c.options.once:
 		err = s.installCurrent()
 	case s.app.isSidecar():
 		exit, err = s.runSidecar(ctx)
-	case s.once && !isInit && runtime.GOOS != "windows":
+	case c.options.once && !isInit && runtime.GOOS != "windows":
 		if err = s.installCurrent(); err == nil {
 			err = reportStartError(s.app.command[0], execCommand(newCommand(s.app.command, s.current.commandEnv()), s.signals.ignored))
 		}
 	default:
 		exit, err = s.runCommand(ctx)
 	}
-	if s.rolling {
-		s.link.leave(exit)
-	}
+	s.pacer.leave(exit)
 	if sig, ok := errors.AsType[signalError](err); ok {
 		return sig.reraise(isInit)
 	}

@@ -455,6 +455,11 @@ func (c serviceCache) read() (layers, error) { return c.client.readCache(c.names
 // write ignores errors, because an unwritable cache was reported when the settings were fetched.
 func (c serviceCache) write(good layers) { c.client.writeCache(c.namespaces, good, c.key()...) }
 
+// writeLatest caches the latest settings of one layer, for the offline starts of every service.
+func (c serviceCache) writeLatest(index int, l layer) error {
+	return c.client.writeCache(references{c.namespaces[index]}, layers{l})
+}
+
 func (c serviceCache) evict() { c.client.evictCache(c.namespaces, c.key()...) }
 
 // The -allow flag of run and get, which limits the variables that a layer may supply. Without it,

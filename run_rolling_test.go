@@ -190,13 +190,14 @@ func TestReportsAfterReplacement(t *testing.T) {
 	t.Parallel()
 	old, latest := layers{{ETag: `"90"`}}, layers{{ETag: `"5"`}}
 	for name, prepare := range map[string]func(*supervisor){
-		"queued":  func(s *supervisor) { s.rolling, s.isQueued = true, true },
+		"queued":  func(s *supervisor) { s.isQueued = true },
 		"crashed": func(s *supervisor) { s.failures = []string{"exit status 1"} },
 		"failed its probe": func(s *supervisor) {
-			s.probe, s.passed.layers, s.current, s.unhealthy = &healthProbe{}, old, latest, "sick"
+			s.options.probe, s.passed.layers, s.current, s.unhealthy = &healthProbe{}, old, latest, "sick"
 		},
 	} {
 		s := &supervisor{}
+		s.pacer = &rollingPacer{in: &s.instance}
 		s.current, s.latest = old, latest
 		prepare(s)
 		report := s.newReports()[0]

@@ -95,11 +95,16 @@ func (w *layerWatcher) publish(reports []programReport) {
 		p.report = after
 		p.mu.Unlock()
 		if before.header() != after.header() {
-			select {
-			case p.reportChanged <- struct{}{}:
-			default:
-			}
+			nudge(p.reportChanged)
 		}
+	}
+}
+
+// nudge sends on a channel that has a buffer of one, unless that is full.
+func nudge(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
 	}
 }
 
