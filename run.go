@@ -78,9 +78,30 @@ func (c *runCmd) parse(args []string) ([]string, error) {
 }
 
 func (c *runCmd) check(args []string) (err error) {
-	if err := c.checkFileFlags(len(args) > 1); err != nil {
+	hasCommand := len(args) > 1
+	if err := c.checkFileFlags(hasCommand); err != nil {
 		return err
 	}
+	if err := checkSeparator(args); err != nil {
+		return err
+	}
+	if c.options.splay < 0 || c.options.probation < 0 || c.options.killTimeout < 0 {
+		return errors.New("-splay, -healthy and -kill must not be negative")
+	}
+	if c.options.reloadSignal, err = parseReloadSignal(c.signal); err != nil {
+		return err
+	}
+	if err := c.chooseMode(hasCommand); err != nil {
+		return err
+	}
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
+}
+
+// checkSeparator catches typos between the namespaces and the command.
+func checkSeparator(args []string) error {
 	if len(args) > 1 && args[1] != "" && strings.Trim(args[1], typographicDashes) == "" {
 		return fmt.Errorf("%s is a typographic dash; type --", args[1])
 	}
@@ -89,35 +110,40 @@ func (c *runCmd) check(args []string) (err error) {
 			return errors.New("separate namespaces with commas, as in common,web")
 		}
 	}
-	if c.options.splay < 0 || c.options.probation < 0 || c.options.killTimeout < 0 {
-		return errors.New("-splay, -healthy and -kill must not be negative")
+	return nil
+}
+
+// parseReloadSignal parses the value of -signal. It returns 0 if no signal is to be sent.
+func parseReloadSignal(name string) (syscall.Signal, error) {
+	if name == "" || strings.EqualFold(name, "none") {
+		return 0, nil
 	}
-	if c.signal != "" && !strings.EqualFold(c.signal, "none") {
-		s, ok := reloadSignals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
-		if !ok {
-			names := append(slices.Sorted(maps.Keys(reloadSignals)), "none")
-			return fmt.Errorf("-signal %s: must be %s", c.signal, strings.Join(names, ", "))
-		}
-		c.options.reloadSignal = s
+	sig, ok := reloadSignals[strings.TrimPrefix(strings.ToUpper(name), "SIG")]
+	if !ok {
+		names := append(slices.Sorted(maps.Keys(reloadSignals)), "none")
+		return 0, fmt.Errorf("-signal %s: must be %s", name, strings.Join(names, ", "))
 	}
-	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal") || c.hasFlag("healthy") || c.options.rolling || c.options.probe != nil
-	if c.options.once && c.options.isService {
+	return sig, nil
+}
+
+// chooseMode derives from the flags whether the command is a service, and how it takes a change.
+func (c *runCmd) chooseMode(hasCommand bool) error {
+	o := &c.options
+	o.isService = c.hasFlag("splay") || c.hasFlag("signal") || c.hasFlag("healthy") || o.rolling || o.probe != nil
+	if o.once && o.isService {
 		return errors.New("-once is for a job and cannot be combined with -splay, -signal, -healthy, -probe or -rolling")
 	}
-	if c.options.rolling && c.hasFlag("splay") {
+	if o.rolling && c.hasFlag("splay") {
 		return errors.New("-rolling cannot be combined with -splay, which it replaces")
 	}
-	c.options.inPlace = c.signal != ""
-	if len(args) == 1 {
-		c.options.isService, c.options.inPlace, c.delivery.filesOnly = !c.options.once, true, true
-		if !c.hasFlag("healthy") && c.options.probe == nil { // there is nothing that could fail
-			c.options.probation = 0
+	o.inPlace = c.signal != ""
+	if !hasCommand {
+		o.isService, o.inPlace, c.delivery.filesOnly = !o.once, true, true
+		if !c.hasFlag("healthy") && o.probe == nil { // there is nothing that could fail
+			o.probation = 0
 		}
 	}
-	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
-		return err
-	}
-	return c.limits.check(c.refs)
+	return nil
 }
 
 // checkFileFlags rejects the flags that need -file, or that -file makes pointless.
