@@ -191,9 +191,9 @@ func (b signalInbox) pendingStop() error {
 // A reaper looks after the descendants of the child, which this process adopts when their parents
 // exit.
 type reaper struct {
-	sigchld     <-chan os.Signal // receives when any child exits or stops
-	preexisting []int            // descendants that the child did not start
-	probe       *healthProbe     // waits for its own commands; may be nil
+	wake        chan os.Signal // receives when any child exits or stops, and when reap must try again
+	preexisting []int          // descendants that the child did not start
+	probe       *healthProbe   // waits for its own commands; may be nil
 }
 
 // newReaper must be called before the first child starts.
@@ -201,8 +201,19 @@ func newReaper(probe *healthProbe) reaper {
 	return reaper{becomeSubreaper(), descendants(0, nil), probe}
 }
 
-// reap reaps the orphans that have exited.
-func (r reaper) reap(c *child) { r.probe.reapOrphans(c.pid()) }
+// reap reaps the orphans that have exited. No further SIGCHLD announces those that are hidden behind
+// the child or a probe, so it arranges to be called again once that has been waited for.
+func (r reaper) reap(c *child) {
+	if r.probe.reapOrphans(c.pid()) {
+		return
+	}
+	time.AfterFunc(100*time.Millisecond, func() {
+		select {
+		case r.wake <- nil:
+		default:
+		}
+	})
+}
 
 // killDescendants terminates the processes that the child left behind.
 func (r reaper) killDescendants(c *child, timeout time.Duration) {
@@ -213,7 +224,7 @@ func (r reaper) killDescendants(c *child, timeout time.Duration) {
 
 	kills := 0
 	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		reapOrphans(child)
+		reapOrphans() // the child and the probes have been waited for
 		remaining := descendants(child, r.preexisting)
 		if len(remaining) == 0 || kills > 50 { // give up after a second of SIGKILLs
 			return

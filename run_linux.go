@@ -35,7 +35,7 @@ func setProcAttr(cmd *exec.Cmd, newGroup bool) {
 
 // becomeSubreaper makes this process adopt its orphaned descendants, as PID 1 does. The channel
 // receives a signal when a child exits or stops.
-func becomeSubreaper() <-chan os.Signal {
+func becomeSubreaper() chan os.Signal {
 	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	sigchld := make(chan os.Signal, 1)
 	signal.Notify(sigchld, syscall.SIGCHLD)
@@ -62,16 +62,36 @@ func suspendWithChild(child int) {
 	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&saved)), 0, sigsetSize, 0, 0)
 }
 
-// reapOrphans reaps all zombie children except the given ones, which an exec.Cmd waits for.
-func reapOrphans(except ...int) {
-	if !hasChildren() {
-		return
-	}
-	for _, p := range processes() {
-		if p.parent == os.Getpid() && p.zombie && !slices.Contains(except, p.pid) {
-			syscall.Wait4(p.pid, nil, syscall.WNOHANG, nil)
+// reapOrphans reaps the zombie children except the given ones, which an exec.Cmd waits for. The
+// kernel reveals one zombie at a time, so it returns false if one of those may be hiding others.
+func reapOrphans(except ...int) (isDone bool) {
+	for {
+		pid := firstZombie()
+		if pid == 0 {
+			return true
+		}
+		if slices.Contains(except, pid) {
+			return false
+		}
+		if reaped, _ := syscall.Wait4(pid, nil, syscall.WNOHANG, nil); reaped != pid {
+			return false
 		}
 	}
+}
+
+// firstZombie returns a child that has exited, without reaping it, or 0 if there is none.
+func firstZombie() int {
+	var info unix.Siginfo
+	if unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
+		return 0
+	}
+	// unix.Siginfo does not expose si_pid, which starts a union that is aligned like a pointer.
+	type childInfo struct {
+		_   [3]int32
+		_   [0]uintptr
+		pid int32
+	}
+	return int((*childInfo)(unsafe.Pointer(&info)).pid)
 }
 
 // descendants returns the live descendants of this process, except the subtrees rooted at exclude.

@@ -14,9 +14,9 @@ import (
 const maxVariableSize, maxEnvSize = 32<<10 - 2, 1<<20 - 64<<10
 
 // becomeSubreaper does nothing, so orphans are adopted by PID 1.
-func becomeSubreaper() <-chan os.Signal { return nil }
+func becomeSubreaper() chan os.Signal { return nil }
 
-func reapOrphans(...int) {}
+func reapOrphans(...int) (isDone bool) { return true }
 
 func suspendWithChild(int) {}
 

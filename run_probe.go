@@ -94,15 +94,14 @@ func (p *healthProbe) runCommand(ctx context.Context, env map[string]string) err
 	return err
 }
 
-// reapOrphans reaps the zombies other than the child and the probe's commands. p may be nil.
-func (p *healthProbe) reapOrphans(child int) {
+// reapOrphans calls reapOrphans, sparing the child and the probe's commands. p may be nil.
+func (p *healthProbe) reapOrphans(child int) (isDone bool) {
 	if p == nil {
-		reapOrphans(child)
-		return
+		return reapOrphans(child)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	reapOrphans(append([]int{child}, p.running...)...)
+	return reapOrphans(append([]int{child}, p.running...)...)
 }
 
 // A probeResult is a failed attempt, a new verdict, or both.

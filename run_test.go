@@ -22,6 +22,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // A service is a "confman run" process whose child appends what happens to it to a notes file.
@@ -701,5 +703,57 @@ func TestFailureReasons(t *testing.T) {
 	s.latest[1] = layer{Values: map[string]string{"HOURS": "10"}}
 	if s.fail(s.latest.invalidReason); !strings.HasPrefix(s.failures[0], "INTERNAL contains") || !strings.HasSuffix(s.failures[1], "another layer") {
 		t.Errorf("both layers changed: got %q", s.failures)
+	}
+}
+
+// TestReapOrphans checks that reaping needs no scan of /proc, leaves a status to the exec.Cmd that
+// waits for it, and does not forget an orphan that exited after that command.
+func TestReapOrphans(t *testing.T) {
+	t.Parallel()
+	if os.Getenv("CONFMAN_REAPER") == "" { // this process has the children of other tests
+		cmd := exec.Command(os.Args[0], "-test.run=^TestReapOrphans$")
+		cmd.Env = append(os.Environ(), "CONFMAN_REAPER=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	runtime.LockOSThread() // the kernel lists the children of one thread in order
+	waitid := func(cmd *exec.Cmd) error {
+		return unix.Waitid(unix.P_PID, cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
+	}
+	zombie := func() *exec.Cmd {
+		cmd := exec.Command("sh", "-c", "exit 3")
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		for waitid(cmd) == unix.EINTR {
+		}
+		return cmd
+	}
+	before, probe, after := zombie(), zombie(), zombie()
+	r := reaper{wake: make(chan os.Signal, 1), probe: &healthProbe{running: []int{probe.Process.Pid}}}
+	app := &child{cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}
+
+	var limit unix.Rlimit
+	unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
+	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Max: limit.Max}); err != nil { // so /proc cannot be read
+		t.Fatal(err)
+	}
+	defer unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
+
+	if r.reap(app); waitid(before) != unix.ECHILD {
+		t.Fatal("an orphan was not reaped")
+	}
+	if err := probe.Wait(); probe.ProcessState.ExitCode() != 3 {
+		t.Errorf("the probe got %v, want exit status 3", err)
+	}
+	select {
+	case <-r.wake:
+	case <-time.After(waitTimeout):
+		t.Fatal("the reaper does not try again")
+	}
+	if r.reap(app); waitid(after) != unix.ECHILD {
+		t.Error("the orphan behind the probe was not reaped")
 	}
 }
