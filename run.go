@@ -26,6 +26,9 @@ import (
 // settings. If it fails in that time, it is restarted with its previous settings.
 const probationPeriod = 10 * time.Second
 
+// modeHint ends a message for a user who has not said what kind of command it is.
+const modeHint = "pass -once for a job or -rolling for a service"
+
 // runCmd is "confman run".
 type runCmd struct {
 	*cli
@@ -151,7 +154,7 @@ func (c *runCmd) checkFileFlags(hasCommand bool) error {
 	noSignal := strings.EqualFold(c.signal, "none")
 	switch {
 	case c.delivery.files == nil && !hasCommand:
-		return errTooFewArgs
+		return errors.New("missing command after the namespace; " + modeHint)
 	case c.delivery.files == nil && noSignal:
 		return errors.New("-signal none needs -file, because the variables of a running application cannot change")
 	case c.delivery.files == nil:

@@ -96,7 +96,7 @@ func (d *jobDetector) isUnproven() bool { return d != nil && !d.wasRestarted }
 // restartHint returns what to append to the notice of a restart.
 func (d *jobDetector) restartHint() string {
 	if d.isUnproven() {
-		return "; use -once for a job that must run only once"
+		return "; " + modeHint
 	}
 	return ""
 }
@@ -136,7 +136,7 @@ func (d *jobDetector) warnMissedChange() {
 	}
 	d.owesWarning = false
 	if in := d.in; !in.latest.sameOutput(in.current) {
-		warnf("%s changed, but the application %s and will not be restarted; use -splay 0s to restart it on every change",
-			in.latest.describeChange(in.current, in.namespaces), d.reason)
+		warnf("%s changed, but the application %s and will not be restarted; %s",
+			in.latest.describeChange(in.current, in.namespaces), d.reason, modeHint)
 	}
 }

@@ -638,14 +638,14 @@ func TestRunGuess(t *testing.T) {
 			c.nodes[0].put(t, ns, "LEVEL", "2")
 			if test.reason == "" {
 				svc.waitForNote("2")
-				if hinted := strings.Contains(svc.errorOutput(), "use -once"); hinted != (test.flags == nil) {
+				if hinted := strings.Contains(svc.errorOutput(), "restarting the application; "+modeHint); hinted != (test.flags == nil) {
 					t.Errorf("got stderr %q, want a hint about -once exactly if no flag is given", svc.errorOutput())
 				}
 				svc.stop(7)
 				return
 			}
 			svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the application %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.reason))
-			svc.waitForStderr("-splay 0s")
+			svc.waitForStderr("will not be restarted; " + modeHint)
 			writeFile(t, filepath.Join(svc.cmd.Dir, "gone"), "")
 			svc.waitForExit(3)
 			if notes := strings.Join(svc.readNotes(), " "); notes != "1 end" {
