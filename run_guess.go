@@ -23,6 +23,7 @@ type jobDetector struct {
 	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
 	inputArrived func() bool // set if stdin is a pipe or a socket
 
+	announced    string // the guess that the user was last told
 	reason       string // completes "the application ..."; empty while the child may be a service
 	wasRestarted bool   // for a change, with no clean exit since, so it is a service
 	owesWarning  bool   // a job has missed a change, and the user has not been warned yet
@@ -47,6 +48,9 @@ func newJobDetector(in *instance, notices *noticeQueue) *jobDetector {
 		d.inputArrived, err = watchInput()
 		if err != nil && d.reason == "" { // running a job twice is worse than not restarting a service
 			d.reason = "has an input pipe or socket that cannot be watched"
+		}
+		if d.reason == "" && d.inputArrived() { // so that the first announcement is right
+			d.reason = "reads its input"
 		}
 	}
 	return d
@@ -83,6 +87,21 @@ func (d *jobDetector) check() {
 
 func (d *jobDetector) isJob() bool { return d != nil && d.reason != "" }
 
+// announce tells the user the guess, unless they have been told already.
+func (d *jobDetector) announce() {
+	if d == nil {
+		return
+	}
+	guess := "a service, which a change restarts"
+	if d.isJob() {
+		guess = "a job that ignores changes, because it " + d.reason
+	}
+	if guess != d.announced {
+		d.announced = guess
+		d.notices.add("guessing that this is %s; %s", guess, modeHint)
+	}
+}
+
 // noteRestart records that the command has been restarted for a change, now or in an earlier run.
 func (d *jobDetector) noteRestart() {
 	if d != nil {
@@ -109,9 +128,11 @@ func (d *jobDetector) due() <-chan time.Time {
 	return d.ticker
 }
 
-// poll looks for new evidence, and prints a warning that had to wait for the terminal.
+// poll looks for new evidence, and prints what had to wait for the terminal.
 func (d *jobDetector) poll() {
-	if d.check(); canPrintNotice() {
+	d.check()
+	d.announce()
+	if canPrintNotice() {
 		d.notices.flush()
 		d.warnMissedChange()
 	}

@@ -549,8 +549,8 @@ while 1: time.sleep(1)'`
 	}
 }
 
-// TestRunGuess checks that, without -once or -splay, a change restarts a service but not a job, and
-// that the warning names the flag that overrides the guess.
+// TestRunGuess checks that, without a flag, a change restarts a service but not a job, and
+// that the warning names the flags that override the guess.
 func TestRunGuess(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -634,6 +634,9 @@ func TestRunGuess(t *testing.T) {
 			svc.waitForNote("1")
 			if test.reason != "" { // it may not have read its input yet
 				c.nodes[0].waitForState(t, ns, stateNextStart)
+			}
+			if test.reason != "" {
+				svc.waitForStderr("a job that ignores changes, because it " + test.reason)
 			}
 			c.nodes[0].put(t, ns, "LEVEL", "2")
 			if test.reason == "" {

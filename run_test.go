@@ -524,6 +524,34 @@ func TestRunVariableNames(t *testing.T) {
 	}
 }
 
+// TestRunAnnouncesGuess checks that run says what it has guessed, once, and only if it had to.
+func TestRunAnnouncesGuess(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-announce"
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, adminKey, n)
+	for _, test := range []struct{ line, want string }{
+		{`"$@" run-announce -- true`, "a service"},
+		{`"$@" run-announce -- true >out`, "a job that ignores changes, because it writes to a file"},
+		{`"$@" -once run-announce -- true >out`, ""},
+		{`"$@" -rolling run-announce -- true >out`, ""},
+	} {
+		confman := s.command("run")
+		cmd := exec.Command("sh", append([]string{"-c", test.line, "sh"}, confman.Args...)...)
+		cmd.Env, cmd.Dir = confman.Env, confman.Dir
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // without a terminal
+		out, err := cmd.CombinedOutput()
+		guesses := found(string(out), `guessing that this is (.*)`)
+		switch {
+		case err != nil, test.want == "" && len(guesses) > 0:
+			t.Errorf("%s: got %v and %q", test.line, err, out)
+		case test.want == "":
+		case len(guesses) != 1 || !strings.HasPrefix(guesses[0], test.want) || !strings.HasSuffix(guesses[0], modeHint):
+			t.Errorf("%s: got %q, want one guess of %s that names both flags", test.line, out, test.want)
+		}
+	}
+}
+
 // TestJobDetectorFastReader checks that a child that consumes its input before any other goroutine
 // has run is still detected as a job. It replaces stdin, so it must not run in parallel.
 func TestJobDetectorFastReader(t *testing.T) {
