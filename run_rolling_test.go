@@ -121,6 +121,7 @@ func TestRunRollingApp(t *testing.T) {
 		t.Errorf("a reader of another namespace sees %+v", list.Rollbacks)
 	}
 	s.wantExit(0, "", "key rm "+ns, "these instances run as "+ns, fmt.Sprint(group[0].cmd.Process.Pid), fmt.Sprint(group[1].cmd.Process.Pid))
+	group[0].waitForStderr("probably been revoked")
 }
 
 // TestRunWithDeletedLayer checks that nothing loses a layer silently.

@@ -6,6 +6,7 @@ package main
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -142,7 +143,7 @@ func (w *layerWatcher) watch(ctx context.Context, client apiClient, index int, p
 	reconnect := retryPolicy{
 		pause:      time.Second,
 		retryable:  func(error) bool { return ctx.Err() == nil },
-		warn:       func(err error) { w.warn("%s: %v; keeping the current settings", ref, err) },
+		warn:       func(err error) { w.warn("%s: %v; keeping the current settings", ref, client.explainLostAccess(err)) },
 		warnOnEach: true,
 	}
 	for {
@@ -181,6 +182,18 @@ func (w *layerWatcher) watch(ctx context.Context, client apiClient, index int, p
 		}
 		<-pause
 	}
+}
+
+// explainLostAccess rewords the rejection of an API key while an application runs. The server cannot
+// tell a revoked one from a typo, whereas it knows what is wrong with a token or a login.
+func (c *apiClient) explainLostAccess(err error) error {
+	if !errors.Is(err, errUnauthorized) {
+		return err
+	}
+	if key, _ := c.currentKey(); key == "" || isJWT(key) || strings.HasPrefix(key, loginKeyPrefix) {
+		return err
+	}
+	return errors.New("the server rejects the API key, which has probably been revoked or has expired")
 }
 
 // sendChangedReports sends each new report until ctx ends. If that fails, the next long poll
