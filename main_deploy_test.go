@@ -324,6 +324,44 @@ func runOnMachine(t *testing.T, script string) string {
 	return string(out)
 }
 
+// TestReleaseTag checks that deploy/release refuses a tag that the binary does not report. To save
+// time, it releases a program that has only go.mod and the function version, and stops the script at
+// the next step, the manual page.
+func TestReleaseTag(t *testing.T) {
+	t.Parallel()
+	source := "package main\nimport (`fmt`; `runtime/debug`; `strings`)\n" +
+		"func main() { fmt.Println(`confman`, version()) }\n" +
+		found(text(t, "main.go"), `(?ms)^(func version\(\).*?^})`)[0]
+	const script = `set -e
+		mkdir deploy
+		cp "$1"/{go.mod,go.sum,LICENSE} .
+		cp "$1/deploy/release" deploy
+		printf '#!/bin/sh\necho "releasing $2" >&2; exit 1' >deploy/manpage
+		chmod +x deploy/manpage
+		git init -q
+		git add .
+		git -c user.name=test -c user.email=test@example.com commit -q -m test
+		git tag "$2"
+		deploy/release`
+	for _, test := range []struct{ tag, ref, want string }{
+		{"v1.2.3", "refs/tags/v1.2.3", "releasing v1.2.3\n"},
+		{"v1.3.0-rc1", "refs/tags/v1.3.0-rc1", "releasing v1.3.0-rc1\n"},
+		{"v0.1", "refs/tags/v0.1", "cannot release v0.1: the binary reports v0.0.0-"},
+		{"v2.0.0", "refs/tags/v2.0.0", "cannot release v2.0.0: the binary reports v0.0.0-"},
+		{"v0.1", "refs/heads/main", "releasing v0.0.0-"},
+		{"v0.1", "", "releasing v0.0.0-"},
+	} {
+		repository, _ := os.Getwd()
+		cmd := exec.Command("bash", "-c", script, "bash", repository, test.tag)
+		cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), "GITHUB_REF="+test.ref)
+		writeFile(t, filepath.Join(cmd.Dir, "main.go"), source)
+		out, err := cmd.CombinedOutput()
+		if err == nil || !strings.Contains(string(out), test.want) || strings.Count(string(out), "releas") != 1 {
+			t.Errorf("tag %s, GITHUB_REF=%s: got %q (%v), want only %q", test.tag, test.ref, out, err, test.want)
+		}
+	}
+}
+
 // TestPackage installs, upgrades, removes and purges the Debian package in dist/.
 func TestPackage(t *testing.T) {
 	optIn(t, "CONFMAN_RELEASE") // .ci/run sets it after deploy/release has filled dist/

@@ -1,9 +1,10 @@
-# Runs .ci/run on pushes and pull requests.
+# Runs .ci/run on pushes and pull requests, and before a release.
 name: ci
 on:
   push:
     branches: ['**']
   pull_request:
+  workflow_call:
 permissions:
   contents: read
 concurrency:

@@ -1,14 +1,20 @@
-# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed and the
-# tests pass. A tag with a suffix, such as v1.3.0-rc1, becomes a prerelease.
+# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed and all of
+# ci.yml passes. A tag with a suffix, such as v1.3.0-rc1, becomes a prerelease. deploy/release
+# refuses a tag that the binary does not report.
 name: release
 on:
   push:
     tags: ['v*']
 permissions:
-  contents: write
+  contents: read
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
   release:
+    needs: ci
     runs-on: ubuntu-latest
+    permissions:
+      contents: write
     steps:
       - uses: actions/checkout@v7
         with:
@@ -17,7 +23,6 @@ jobs:
         with:
           go-version: '1.26' # go-version-file would select 1.26.0, without the security fixes
           check-latest: true
-      - run: go test ./...
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: deploy/release
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$PRERELEASE" dist/*
