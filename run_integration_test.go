@@ -644,6 +644,9 @@ func TestRunGuess(t *testing.T) {
 				if hinted := strings.Contains(svc.errorOutput(), "restarting the application; "+modeHint); hinted != (test.flags == nil) {
 					t.Errorf("got stderr %q, want a hint about -once exactly if no flag is given", svc.errorOutput())
 				}
+				if strings.Count(svc.errorOutput(), "guessing") > 1 {
+					t.Errorf("got stderr %q, want no second guess after a restart", svc.errorOutput())
+				}
 				svc.stop(7)
 				return
 			}

@@ -524,7 +524,7 @@ func TestRunVariableNames(t *testing.T) {
 	}
 }
 
-// TestRunAnnouncesGuess checks that run says what it has guessed, once, and only if it had to.
+// TestRunAnnouncesGuess checks that run says what it has guessed, and only if it had to.
 func TestRunAnnouncesGuess(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "run-announce"
