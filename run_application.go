@@ -201,8 +201,8 @@ func newReaper(probe *healthProbe) reaper {
 	return reaper{becomeSubreaper(), descendants(0, nil), probe}
 }
 
-// reap reaps the orphans that have exited. No further SIGCHLD announces those that are hidden behind
-// the child or a probe, so it arranges to be called again once that has been waited for.
+// reap reaps the orphans that have exited. No further SIGCHLD announces those that are hidden
+// behind the child or a probe, so it arranges to be called again once that has been waited for.
 func (r reaper) reap(c *child) {
 	if r.probe.reapOrphans(c.pid()) {
 		return

@@ -11,8 +11,8 @@ import (
 )
 
 // A jobDetector infers from the standard streams whether the child is a job. A job must not be
-// restarted: it would repeat its output, lose the input it has consumed, or interrupt an interactive
-// user. Once the child looks like a job, it stays one.
+// restarted: it would repeat its output, lose the input it has consumed, or interrupt an
+// interactive user. Once the child looks like a job, it stays one.
 //
 // A nil *jobDetector, as when a flag has decided, never detects a job and has no doubts.
 type jobDetector struct {
@@ -138,8 +138,8 @@ func (d *jobDetector) poll() {
 	}
 }
 
-// withholdsChange reports whether the child is a job, which must not get the latest settings. If so,
-// it warns as soon as it can.
+// withholdsChange reports whether the child is a job, which must not get the latest settings. If
+// so, it warns as soon as it can.
 func (d *jobDetector) withholdsChange() bool {
 	if d.check(); !d.isJob() {
 		return false

@@ -178,7 +178,8 @@ func (j *judge) stop() {
 	j.results = nil
 }
 
-// resultsIn returns the results that count in a phase. An application that is exiting proves nothing.
+// resultsIn returns the results that count in a phase. An application that is exiting proves
+// nothing.
 func (j *judge) resultsIn(p phase) <-chan probeResult {
 	if p != phaseRunning {
 		return nil

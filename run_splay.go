@@ -1,5 +1,6 @@
 // This file decides when a service without -rolling takes a change: after a quiet second and the
-// random delay of -splay, and one replica of a machine at a time. Nothing in it applies to -rolling.
+// random delay of -splay, and one replica of a machine at a time. Nothing in it applies to
+// -rolling.
 
 package main
 
@@ -155,8 +156,8 @@ func (t *splayTimer) postpone(delay, estimate time.Duration) {
 
 func (t *splayTimer) stop() { t.expired = nil }
 
-// A restartLock makes the replicas on one machine restart one at a time, as the splay staggers those
-// on different machines. It is held from a restart to the end of probation.
+// A restartLock makes the replicas on one machine restart one at a time, as the splay staggers
+// those on different machines. It is held from a restart to the end of probation.
 type restartLock struct {
 	path    string        // empty without -splay, or without a cache directory
 	heldFor time.Duration // how long a replica is expected to hold it

@@ -184,8 +184,8 @@ func (w *layerWatcher) watch(ctx context.Context, client apiClient, index int, p
 	}
 }
 
-// explainLostAccess rewords the rejection of an API key while an application runs. The server cannot
-// tell a revoked one from a typo, whereas it knows what is wrong with a token or a login.
+// explainLostAccess rewords the rejection of an API key while an application runs. The server
+// cannot tell a revoked one from a typo, whereas it knows what is wrong with a token or a login.
 func (c *apiClient) explainLostAccess(err error) error {
 	if !errors.Is(err, errUnauthorized) {
 		return err
