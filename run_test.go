@@ -738,9 +738,9 @@ func TestFailureReasons(t *testing.T) {
 // waits for it, and does not forget an orphan that exited after that command.
 func TestReapOrphans(t *testing.T) {
 	t.Parallel()
-	if os.Getenv("CONFMAN_REAPER") == "" { // this process has the children of other tests
+	if os.Getenv("IS_REAPER_PROCESS") == "" { // this process has the children of other tests
 		cmd := exec.Command(os.Args[0], "-test.run=^TestReapOrphans$")
-		cmd.Env = append(os.Environ(), "CONFMAN_REAPER=1")
+		cmd.Env = append(os.Environ(), "IS_REAPER_PROCESS=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
