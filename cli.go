@@ -1,7 +1,7 @@
 // The cli family holds the commands. It may use the other families for their types and helpers, but
 // reaches the server only through the client. The server never uses it.
 //
-// The command table, and what all commands share: flags, argument parsing, help and key lookup.
+// The command table, and what all commands share: flags, argument parsing and key lookup.
 // Commands use only the HTTP API, so curl can do whatever they do.
 //
 // Every command guarantees that:
@@ -28,7 +28,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 	"unicode/utf8"
 )
@@ -781,169 +780,4 @@ func shellJoin(words []string) string {
 		quoted = append(quoted, shellQuote(word))
 	}
 	return truncate(strings.Join(quoted, " "), 200)
-}
-
-// Help output, and "did you mean" suggestions for unknown commands and flags.
-
-// printOverview prints "confman -h": every command by group, and then the server's flags.
-func printOverview(serverFlags *flag.FlagSet) {
-	fmt.Print(`Confman stores configuration and secrets for distributed systems.
-
-Usage: confman COMMAND [ARG...]
-       confman [server flags]
-`)
-	group := ""
-	for _, cmd := range commands {
-		if cmd.group != group {
-			group = cmd.group
-			fmt.Printf("\n%s:\n", group)
-		}
-		fmt.Printf("  %-12s%s\n", cmd.name, cmd.summary)
-	}
-	fmt.Print(`
-Run "confman COMMAND -h" for flags and examples. TIME is a revision or a point in time, as in
-web@32, web@-10m, web@friday or web@2026-01-31T12:00:00Z.
-
-Without a command, confman starts a server.
-`)
-	printFlags("Server flags", serverFlags)
-}
-
-// printHelp prints "confman COMMAND -h".
-func (cmd *subcommand) printHelp(flags *flag.FlagSet) {
-	fmt.Printf("%s.\n\n%s\n", cmd.summary, cmd.synopsis())
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 3, ' ', 0)
-	for _, e := range cmd.examples {
-		fmt.Fprintf(w, "  confman %s\t%s\n", e.line, e.effect)
-	}
-	w.Flush()
-	printFlags("Flags", flags)
-}
-
-// synopsis returns the command's usage lines.
-func (cmd *subcommand) synopsis() string {
-	prefix := "confman " + cmd.name + " "
-	return "Usage: " + prefix + strings.Join(cmd.usage, "\n       "+prefix) + "\n"
-}
-
-// olderSpelling is the usage of a flag that still works, but is never listed or suggested.
-const olderSpelling = "older spelling"
-
-// visitCurrentFlags calls visit for each flag that is not an olderSpelling.
-func visitCurrentFlags(flags *flag.FlagSet, visit func(*flag.Flag)) {
-	flags.VisitAll(func(f *flag.Flag) {
-		if f.Usage != olderSpelling {
-			visit(f)
-		}
-	})
-}
-
-// printFlags prints a table of flags under a heading, or nothing if there are none.
-func printFlags(heading string, flags *flag.FlagSet) {
-	var rows string
-	visitCurrentFlags(flags, func(f *flag.Flag) {
-		value, usage := flag.UnquoteUsage(f)
-		usage = strings.ReplaceAll(usage, "\n", "\n\t")
-		rows += fmt.Sprintf("  -%s %s\t%s\n", f.Name, strings.ToUpper(value), usage)
-	})
-	if rows == "" {
-		return
-	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "\n%s:\n%s", heading, rows)
-	w.Flush()
-}
-
-// commandSynonyms maps a command to the names that other tools use for it.
-var commandSynonyms = map[string][]string{
-	"get":      {"show", "cat", "read", "view", "env"},
-	"export":   {"dump", "download"},
-	"import":   {"load", "upload"},
-	"ls":       {"namespaces"},
-	"search":   {"find", "grep"},
-	"log":      {"history", "audit", "blame", "watch"},
-	"diff":     {"compare"},
-	"set":      {"put", "add", "write", "create", "update"},
-	"rm":       {"remove", "del"},
-	"copy":     {"clone"},
-	"undo":     {"revert", "rollback"},
-	"run":      {"exec"},
-	"programs": {"ps"},
-	"status":   {"whoami", "health", "cluster", "members"},
-	"key":      {"token"},
-	"backup":   {"snapshot"},
-}
-
-// flagSynonyms maps a flag to the names that other tools use for it.
-var flagSynonyms = map[string][]string{
-	"y":       {"yes", "force"},
-	"m":       {"comment", "reason"},
-	"n":       {"dry-run"},
-	"f":       {"follow", "file"},
-	"o":       {"out", "output"},
-	"by":      {"author", "user"},
-	"show":    {"decrypt", "reveal"},
-	"secret":  {"encrypt"},
-	"delete":  {"prune"},
-	"wait":    {"timeout"},
-	"revert":  {"ttl"},
-	"expires": {"ttl"},
-}
-
-// unknownCommand returns the usage error for a name that is not in the command table.
-func unknownCommand(name string) error {
-	var names []string
-	for _, cmd := range commands {
-		names = append(names, cmd.name)
-	}
-	names = append(names, "-restore", "-keygen", "-check") // server flags that act like commands
-	if match := suggest(name, names, commandSynonyms); match != "" {
-		return usageErrorf(`unknown command %q; did you mean "confman %s"?`, name, match)
-	}
-	return usageErrorf(`unknown command %q; run "confman -h" to list commands`, truncate(name, 100))
-}
-
-// explainFlagError adds a suggestion to the flag package's error for an unknown flag.
-func explainFlagError(flags *flag.FlagSet, err error) error {
-	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
-	if !unknown {
-		return err
-	}
-	var names []string
-	visitCurrentFlags(flags, func(f *flag.Flag) { names = append(names, f.Name) })
-	if match := suggest(name, names, flagSynonyms); match != "" {
-		return fmt.Errorf("unknown flag -%s; did you mean -%s?", name, match)
-	}
-	return fmt.Errorf(`unknown flag -%s; run "confman %s -h" to list flags`, name, flags.Name())
-}
-
-// suggest returns the name of which typed is a synonym or else a misspelling, or "".
-func suggest(typed string, names []string, synonyms map[string][]string) string {
-	typed = strings.ToLower(typed)
-	for _, name := range names {
-		if name == typed || slices.Contains(synonyms[name], typed) {
-			return name
-		}
-	}
-	for _, name := range names {
-		if isTypo(typed, name) {
-			return name
-		}
-	}
-	return ""
-}
-
-// isTypo reports whether a is within one insertion, deletion, substitution or transposition of b.
-func isTypo(a, b string) bool {
-	if len(a) < 3 {
-		return false
-	}
-	for a != "" && b != "" && a[0] == b[0] {
-		a, b = a[1:], b[1:]
-	}
-	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
-		a, b = a[:len(a)-1], b[:len(b)-1]
-	}
-	transposed := len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
-	return len(a) <= 1 && len(b) <= 1 || transposed
 }
