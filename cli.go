@@ -107,7 +107,7 @@ var commands = []subcommand{
 			{"export common,web -expand", "replace references such as ${DB_HOST} in values"},
 			{"export web -hide -o web.toml", `write a file without secrets for "confman apply"`},
 		},
-		args:     arity{1, 1},
+		args:     arity{1, unlimited}, // check explains the surplus
 		complete: completion{namespaces: 1},
 		new:      func(c *cli) action { return &exportCmd{cli: c} },
 	},

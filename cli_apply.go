@@ -38,9 +38,13 @@ func (c *applyCmd) check(args []string) error {
 		if name == "-" {
 			return errors.New("cannot apply standard input, because the file name selects the namespace")
 		}
-		if !fileExists(name) {
-			return fmt.Errorf(`%s: no such file; create one with "confman export NAMESPACE -hide -o FILE"`, name)
+		if fileExists(name) {
+			continue
 		}
+		if len(args) > 1 && validNamespace(name) && !looksLikeFile(name) {
+			return fmt.Errorf("%s: no such file; apply takes no namespace, because the file name selects it", name)
+		}
+		return fmt.Errorf(`%s: no such file; create one with "confman export NAMESPACE -hide -o FILE"`, name)
 	}
 	if c.dryRun {
 		return c.rejectFlags("with -n", "wait", "revert", "rollback")

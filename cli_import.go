@@ -43,6 +43,17 @@ func requireFormat(path string) (fileFormat, error) {
 	return "", fmt.Errorf("cannot tell the format of %s; add -format %s", inputName(path), strings.Join(formatNames, "|"))
 }
 
+// looksLikeFile reports whether a misplaced argument was probably meant as a file of settings.
+func looksLikeFile(arg string) bool {
+	_, err := requireFormat(arg)
+	return err == nil || arg == "-" || isRegularFile(arg)
+}
+
+func isRegularFile(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.Mode().IsRegular()
+}
+
 func inputName(path string) string {
 	if path == "-" {
 		return "standard input"
@@ -81,20 +92,27 @@ func (c *importCmd) check(args []string) (err error) {
 	case args[1] == "":
 		return errors.New("the file name is empty; is a shell variable unset?")
 	}
-	if err := cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns)); err != nil {
-		return err
-	}
-	if c.format == "" {
+	err = cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns))
+	if err == nil && c.format == "" {
 		c.format, err = requireFormat(args[1])
 	}
-	return err
+	return explainImportOrder(ns, args[1], err)
+}
+
+// explainImportOrder replaces an error if its likely cause is that the arguments are swapped. Their
+// look alone is no reason to refuse, because app.json is a valid namespace.
+func explainImportOrder(ns, path string, err error) error {
+	if err == nil || !looksLikeFile(ns) || looksLikeFile(path) || !validNamespace(path) {
+		return err
+	}
+	return fmt.Errorf(`the namespace comes before the file; did you mean "confman import %s %s"?`, path, shellJoin([]string{ns}))
 }
 
 func (c *importCmd) run(ctx context.Context, args []string) error {
 	ns, path := args[0], args[1]
 	f, err := c.readFile(path)
 	if err != nil {
-		return err
+		return explainImportOrder(ns, path, err)
 	}
 	return c.writeFile(ctx, ns, nil, func(current namespaceData) (encryptedFile, error) {
 		return c.encrypt(ctx, ns, f, current)
@@ -218,6 +236,8 @@ func (c *exportCmd) register(f *flag.FlagSet) {
 func (c *exportCmd) check(args []string) (err error) {
 	_, formatErr := parseFormat(c.outFile)
 	switch {
+	case len(args) > 1:
+		return explainExportSurplus(args)
 	case slices.Contains(strings.Split(args[0], ","), ""):
 		return errors.New("a namespace is empty; is a shell variable unset?")
 	case c.expand && c.hide:
@@ -241,6 +261,19 @@ func (c *exportCmd) check(args []string) (err error) {
 		return err
 	}
 	return c.limits.check(c.refs)
+}
+
+// explainExportSurplus returns the usage error for more than one argument.
+func explainExportSurplus(args []string) error {
+	for _, arg := range slices.Backward(args) {
+		if _, err := parseFormat(arg); err == nil {
+			return fmt.Errorf("%w; to choose the format, write -format %s", errTooManyArgs, arg)
+		}
+		if looksLikeFile(arg) {
+			return fmt.Errorf("%w; to name the output file, write -o %s", errTooManyArgs, shellJoin([]string{arg}))
+		}
+	}
+	return fmt.Errorf(`%w; separate namespaces with commas, or use "confman get" for one key`, errTooManyArgs)
 }
 
 func (c *exportCmd) run(ctx context.Context, _ []string) error {

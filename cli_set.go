@@ -73,7 +73,7 @@ func isBareKey(setting string) bool { return !strings.Contains(setting, "=") }
 func (c *setCmd) check(args []string) error {
 	ns, settings := args[0], args[1:]
 	if strings.Contains(ns, "=") {
-		return errors.New("the namespace is missing")
+		return errors.New("the namespace is missing; it comes before the settings")
 	}
 	// In "set shop/prod A=1" the slash is part of a name, for which the server has a better error.
 	if len(settings) == 0 || !strings.Contains(settings[0], "=") {
@@ -85,7 +85,7 @@ func (c *setCmd) check(args []string) error {
 		// Errors do not echo the argument, which may be a password.
 		key, _, hasValue := strings.Cut(setting, "=")
 		if !hasValue && !c.toEncrypt.enabled {
-			return fmt.Errorf("argument %d is not KEY=VALUE; quote values that contain spaces", i+2)
+			return fmt.Errorf("argument %d is not KEY=VALUE; %s", i+2, bareKeyAdvice(settings, i))
 		}
 		if key != strings.TrimSpace(key) {
 			return fmt.Errorf("argument %d has spaces around its key", i+2)
@@ -97,6 +97,21 @@ func (c *setCmd) check(args []string) error {
 		}
 	}
 	return rejectPast(ns)
+}
+
+// bareKeyAdvice returns the next step for settings[i], the first that lacks an equals sign.
+func bareKeyAdvice(settings []string, i int) string {
+	switch {
+	case i > 0 && strings.HasSuffix(settings[i-1], "="):
+		return "remove the space after the equals sign"
+	case i > 0:
+		return "quote values that contain spaces"
+	case len(settings) > 1:
+		return "join each key to its value with an equals sign and no spaces"
+	case looksLikeFile(settings[0]):
+		return `to read a file, use "confman import"`
+	}
+	return "write NAMESPACE KEY=VALUE, or NAMESPACE -secret KEY to be prompted for the value"
 }
 
 func (c *setCmd) run(ctx context.Context, args []string) error {

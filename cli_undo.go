@@ -31,6 +31,9 @@ func (c *undoCmd) check(args []string) (err error) {
 		return err
 	}
 	hasRevision := len(args) == 2 && isRevision(strings.TrimPrefix(args[1], "@"))
+	if len(args) == 2 && !hasRevision && isRevision(strings.TrimPrefix(args[0], "@")) && validNamespace(args[1]) {
+		return fmt.Errorf(`the namespace comes before the revision; did you mean "confman undo %s %s"?`, args[1], args[0])
+	}
 	if c.target.ns == "" || !c.target.isPast() && !hasRevision {
 		return errors.New(`expected NAMESPACE REVISION or NAMESPACE@TIME; "confman log" lists revisions`)
 	}
