@@ -667,7 +667,7 @@ func (c *cli) hasTerminator(parsed []string) bool {
 		if parsed[i] == "--" {
 			return true
 		}
-		if c.takesValue(parsed[i]) {
+		if takesValue(c.flags, parsed[i]) {
 			i++ // skip the value
 		}
 	}
@@ -675,8 +675,8 @@ func (c *cli) hasTerminator(parsed []string) bool {
 }
 
 // takesValue reports whether arg is a flag whose value is the next argument.
-func (c *cli) takesValue(arg string) bool {
-	f := c.flags.Lookup(strings.TrimLeft(arg, "-"))
+func takesValue(flags *flag.FlagSet, arg string) bool {
+	f := flags.Lookup(strings.TrimLeft(arg, "-"))
 	if f == nil { // -name=value
 		return false
 	}

@@ -129,6 +129,8 @@ func (c *nodeCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.force, "force", false, "remove or demote a voter even if the rest have no quorum")
 }
 
+const listNodesAdvice = `run "confman status" to list nodes`
+
 func (c *nodeCmd) check(args []string) (err error) {
 	wantArgs := 2
 	if args[0] == "add" {
@@ -136,7 +138,7 @@ func (c *nodeCmd) check(args []string) (err error) {
 	}
 	switch {
 	case !slices.Contains(nodeActions, args[0]):
-		return fmt.Errorf(`unknown action %q; expected add, rm or leader ("confman status" lists the nodes)`, truncate(args[0], 100))
+		return unknownAction("node", args, nodeActions, listNodesAdvice)
 	case len(args) < wantArgs:
 		return errTooFewArgs
 	case len(args) > wantArgs:
@@ -174,7 +176,7 @@ func (c *nodeCmd) run(ctx context.Context, args []string) (err error) {
 
 	switch {
 	case isNotFound(err):
-		return fmt.Errorf(`%w; run "confman status" to list nodes`, err)
+		return fmt.Errorf("%w; %s", err, listNodesAdvice)
 	case errors.Is(err, errConflict):
 		return errors.New(strings.Replace(err.Error(), "?force", "-force", 1))
 	case err != nil:

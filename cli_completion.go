@@ -157,7 +157,7 @@ func (c *completionCmd) candidates(ctx context.Context, before []string, last st
 		switch word := before[i]; {
 		case !strings.HasPrefix(word, "-"):
 			args = append(args, word)
-		case !target.takesValue(word):
+		case !takesValue(target.flags, word):
 		case i == len(before)-1:
 			return flagChoices[strings.TrimLeft(word, "-")]
 		default:

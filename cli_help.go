@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -100,6 +101,17 @@ var commandSynonyms = map[string][]string{
 	"backup":   {"snapshot"},
 }
 
+// serverSynonyms are the commands that start the servers of other tools.
+var serverSynonyms = []string{"serve", "server", "start", "agent", "daemon"}
+
+// actionSynonyms maps an action of "confman key" or "confman node" to other names for it.
+var actionSynonyms = map[string][]string{
+	"add":    {"create", "new", "generate", "join"},
+	"rm":     {"remove", "delete", "del", "revoke"},
+	"set":    {"update", "edit", "change"},
+	"rotate": {"renew"},
+}
+
 // flagSynonyms maps a flag to the names that other tools use for it.
 var flagSynonyms = map[string][]string{
 	"y":       {"yes", "force"},
@@ -118,6 +130,9 @@ var flagSynonyms = map[string][]string{
 
 // unknownCommand returns the usage error for a name that is not in the command table.
 func unknownCommand(name string) error {
+	if slices.Contains(serverSynonyms, strings.ToLower(name)) {
+		return usageErrorf(`unknown command %q; to start a server, run "confman" without a command`, name)
+	}
 	var names []string
 	for _, cmd := range commands {
 		names = append(names, cmd.name)
@@ -129,18 +144,66 @@ func unknownCommand(name string) error {
 	return usageErrorf(`unknown command %q; run "confman -h" to list commands`, truncate(name, 100))
 }
 
-// explainFlagError adds a suggestion to the flag package's error for an unknown flag.
+// unknownAction returns the error for a first argument that is not among the actions of a command.
+// listAdvice tells how to list what the command manages.
+func unknownAction(command string, args, actions []string, listAdvice string) error {
+	typed := truncate(args[0], 100)
+	match := suggest(typed, actions, actionSynonyms)
+	switch {
+	case slices.Contains([]string{"list", "ls", "show", "get", "status"}, typed):
+		return fmt.Errorf("unknown action %q; %s", typed, listAdvice)
+	case len(args) > 1 && slices.Contains(actions, args[1]):
+		return fmt.Errorf(`unknown action %q; did you mean "confman %s %s %s"?`, typed, command, args[1], shellQuote(typed))
+	case match != "":
+		return fmt.Errorf(`unknown action %q; did you mean "confman %s %s"?`, typed, command, match)
+	}
+	return fmt.Errorf("unknown action %q; expected one of %s", typed, strings.Join(actions, ", "))
+}
+
+// explainServerArgs returns the usage error for a command line that starts with a flag, and that the
+// server's flags cannot parse. It may be a command that was typed after its flags.
+func explainServerArgs(flags *flag.FlagSet, args []string, err error) error {
+	first, _, _ := strings.Cut(args[0], "=") // without its value
+	for i := 0; i < len(args); i++ {
+		switch arg := args[i]; {
+		case strings.HasPrefix(arg, "-") && takesValue(flags, arg):
+			i++ // skip the value
+		case slices.Contains(serverSynonyms, arg):
+			return usageErrorf("unexpected argument %q; omit it, because confman starts a server without a command", arg)
+		case findCommand(arg) == nil:
+		case flags.Lookup(strings.TrimLeft(first, "-")) != nil:
+			return usageErrorf(`%s is a server flag; run "confman %s -h" to list the flags of that command`, first, arg)
+		default:
+			return usageErrorf(`the command comes before its flags; did you mean "confman %s %s ..."?`, arg, first)
+		}
+	}
+	if suggestion := suggestFlag(flags, err); suggestion != nil {
+		return usageErrorf("%v", suggestion)
+	}
+	return usageErrorf("%v; run with -help to list the flags", err)
+}
+
+// undefinedFlag precedes the name in the flag package's error for an unknown flag.
+const undefinedFlag = "flag provided but not defined: -"
+
+// explainFlagError adds the next step to the flag package's error for an unknown flag of a command.
 func explainFlagError(flags *flag.FlagSet, err error) error {
-	name, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: -")
+	name, unknown := strings.CutPrefix(err.Error(), undefinedFlag)
 	if !unknown {
 		return err
 	}
+	return cmp.Or(suggestFlag(flags, err), fmt.Errorf(`unknown flag -%s; run "confman %s -h" to list flags`, name, flags.Name()))
+}
+
+// suggestFlag returns an error that names the flag which was probably meant, or nil.
+func suggestFlag(flags *flag.FlagSet, err error) error {
+	name, unknown := strings.CutPrefix(err.Error(), undefinedFlag)
 	var names []string
 	visitCurrentFlags(flags, func(f *flag.Flag) { names = append(names, f.Name) })
-	if match := suggest(name, names, flagSynonyms); match != "" {
+	if match := suggest(name, names, flagSynonyms); unknown && match != "" {
 		return fmt.Errorf("unknown flag -%s; did you mean -%s?", name, match)
 	}
-	return fmt.Errorf(`unknown flag -%s; run "confman %s -h" to list flags`, name, flags.Name())
+	return nil
 }
 
 // suggest returns the name of which typed is a synonym or else a misspelling, or "".

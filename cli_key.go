@@ -67,6 +67,8 @@ var capitalMTerm = regexp.MustCompile(`([0-9][0-9.,]*)\s*M(?:$|[^A-Za-z])`)
 
 var keyActions = []string{"add", "rm", "rotate", "set"}
 
+const listAPIKeysAdvice = `run "confman key" to list API keys`
+
 func (c *keyCmd) check(args []string) error {
 	policyFlags := []string{"role", "namespaces", "reads", "expires", "from"}
 	if len(args) == 0 {
@@ -77,7 +79,7 @@ func (c *keyCmd) check(args []string) error {
 	case c.forNamespace != "":
 		return errors.New("-for takes one namespace and no other arguments")
 	case !slices.Contains(keyActions, args[0]):
-		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", truncate(args[0], 100))
+		return unknownAction("key", args, keyActions, listAPIKeysAdvice)
 	case c.json:
 		return c.rejectFlags("except when listing API keys", "json")
 	case len(args) < 2:

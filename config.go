@@ -146,7 +146,7 @@ func (f *serverFlags) flagSet() *flag.FlagSet {
 	return set
 }
 
-// validate rejects empty values, stray arguments and flags that cannot be combined.
+// validate rejects empty values and flags that cannot be combined.
 func (f *serverFlags) validate(set *flag.FlagSet) error {
 	empty := ""
 	set.Visit(func(given *flag.Flag) {
@@ -161,8 +161,6 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 		return usageErrorf("-keygen %s: expected key, secret or age", strings.Join(set.Args(), " "))
 	case f.version && set.NFlag() > 1:
 		return usageErrorf("-version cannot be combined with other flags")
-	case !f.keygen && set.NArg() > 0:
-		return usageErrorf("unexpected argument %q; run with -help to list the flags", set.Arg(0))
 	case empty != "":
 		return usageErrorf("-%s is empty; give it a value or omit it", empty)
 	case f.logFormat != "text" && f.logFormat != "json":

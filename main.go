@@ -129,8 +129,11 @@ func parseServerArgs(args []string) (*config, error) {
 		printOverview(set)
 		return nil, err
 	}
+	if err == nil && !f.keygen && set.NArg() > 0 {
+		err = fmt.Errorf("unexpected argument %q", set.Arg(0))
+	}
 	if err != nil {
-		return nil, usageErrorf("%v; run with -help to list the flags", err)
+		return nil, explainServerArgs(set, args, err)
 	}
 	f.keygenKind = cmp.Or(set.Arg(0), "key")
 	if err := f.validate(set); err != nil {
