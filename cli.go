@@ -543,7 +543,8 @@ func runCommand(name string, args []string) error {
 			return c.annotateError(err)
 		}
 	}
-	return c.annotateError(c.explainOldServer(ctx, act.run(ctx, args)))
+	err = c.explainOldServer(ctx, act.run(ctx, args))
+	return c.annotateError(c.explainNotFound(ctx, err))
 }
 
 // instantiate returns a new action for the command, with all its flags defined.

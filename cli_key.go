@@ -67,8 +67,6 @@ var capitalMTerm = regexp.MustCompile(`([0-9][0-9.,]*)\s*M(?:$|[^A-Za-z])`)
 
 var keyActions = []string{"add", "rm", "rotate", "set"}
 
-const listAPIKeysAdvice = `run "confman key" to list API keys`
-
 func (c *keyCmd) check(args []string) error {
 	policyFlags := []string{"role", "namespaces", "reads", "expires", "from"}
 	if len(args) == 0 {
@@ -327,9 +325,6 @@ func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	fields, etag, err := c.getAPIKeyFields(ctx, name)
 	if err != nil {
 		return err
-	}
-	if fields == nil {
-		return fmt.Errorf(`API key %s does not exist or is defined in the configuration file; run "confman key" to list API keys`, name)
 	}
 	if err := c.applyFlags(fields); err != nil {
 		return err

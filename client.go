@@ -681,16 +681,21 @@ func (c *apiClient) listAPIKeyUse(ctx context.Context) ([]keyInfo, responseExtra
 	return listMerged[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable)
 }
 
-// getAPIKeyFields returns the editable fields of an API key and their ETag, or nil if the cluster
-// stores no such key. They are untyped so that an update preserves those that a newer server has added.
+// getAPIKeyFields returns the editable fields of an API key and their ETag. They are untyped so that
+// an update preserves those that a newer server has added.
 func (c *apiClient) getAPIKeyFields(ctx context.Context, name string) (_ map[string]any, etag string, _ error) {
 	req := newGetRequest("/api/v1/keys")
 	req.header.Set(headerInclude, "etag")
+	missing := noAPIKeyError(name)
 	for fields, err := range listItems[map[string]any](ctx, c, req, linearizable) {
 		if err != nil {
 			return nil, "", err
 		}
-		if fields["name"] == name && fields["source"] != "file" {
+		switch {
+		case fields["name"] != name:
+		case fields["source"] == "file":
+			missing = fmt.Errorf("API key %s is defined in the configuration file or %s; edit it there", name, adminKeyFile)
+		default:
 			etag, _ = fields["etag"].(string)
 			for _, readOnly := range []string{"name", "source", "lastUsed", "etag"} {
 				delete(fields, readOnly)
@@ -698,7 +703,7 @@ func (c *apiClient) getAPIKeyFields(ctx context.Context, name string) (_ map[str
 			return fields, etag, nil
 		}
 	}
-	return nil, "", nil
+	return nil, "", missing
 }
 
 // addAPIKey creates an API key. It fails if the name is taken.

@@ -5,7 +5,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/x509"
@@ -499,6 +498,7 @@ type apiError struct {
 	timedOut       bool          // the request may still be in flight
 	settleTime     time.Duration // how long until the audit log shows the outcome
 	trimmedThrough uint64        // for a 410: the newest revision removed from the audit log
+	url            *url.URL      // for a 404: what was requested
 }
 
 func parseAPIError(resp *http.Response, base string) *apiError {
@@ -513,7 +513,8 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 		settleTime: defaultSettleTime, trimmedThrough: p.TrimmedThrough,
 	}
 	if e.status == http.StatusNotFound {
-		e.message += notFoundHint(resp.Request.URL)
+		e.url = resp.Request.URL
+		e.message += notFoundHint(e.url)
 	}
 	isWrite := isMutatingRequest(resp.Request)
 	e.outcomeUnknown = isWrite && resp.StatusCode >= 500 && p.Outcome != "not-applied"
@@ -629,22 +630,4 @@ var httpsRequiredPattern = regexp.MustCompile(`HTTP request .*HTTPS`)
 
 func httpsRequiredError(base string) error {
 	return unreachablef("%s requires HTTPS; use %s", base, strings.Replace(base, "http:", "https:", 1))
-}
-
-// notFoundHint returns the next step after a 404 for a namespace or a key, or "".
-func notFoundHint(u *url.URL) string {
-	_, path, _ := strings.Cut(u.Path, "/api/v1/")
-	resource, path, _ := strings.Cut(path, "/")
-	ref, _, hasKey := strings.Cut(path, "/")
-	query := u.Query()
-	switch {
-	case ref == "" || query.Has("undo"):
-		return ""
-	case resource == "config" && (hasKey || query.Has("key")):
-		ref = cmp.Or(query.Get("from"), ref)
-		return fmt.Sprintf(`; run "confman get %s" to list keys, or "confman ls" to list namespaces`, ref)
-	case resource == "config" || resource == "namespaces":
-		return `; run "confman ls" to list namespaces`
-	}
-	return ""
 }
