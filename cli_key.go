@@ -242,7 +242,7 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	}
 	issued, err := c.addAPIKey(ctx, name, fields)
 	if err != nil {
-		return err
+		return c.explainRejection(name, fields, err)
 	}
 	if c.issuer != "" {
 		c.printTokenGrants(issued)
@@ -320,6 +320,28 @@ func (c *keyCmd) applyFlags(fields map[string]any) (err error) {
 	return err
 }
 
+// explainRejection names the flag for which the server refused an API key. The server's own message
+// names a field of the configuration file, such as key.Role.
+func (c *keyCmd) explainRejection(name string, fields map[string]any, err error) error {
+	if !errors.Is(err, errInvalidValue) {
+		return err
+	}
+	principal, _ := fields["principal"].(string)
+	switch {
+	case rolesByName[c.role] == public:
+		return fmt.Errorf("-role: expected reader, app or admin, not %q", truncate(c.role, 100))
+	case c.namespaces != "" && checkPatterns(c.namespaces) != nil:
+		return fmt.Errorf("-namespaces: %w", checkPatterns(c.namespaces))
+	case c.reads != "" && checkPatterns(c.reads) != nil:
+		return fmt.Errorf("-reads: %w", checkPatterns(c.reads))
+	case c.expires.UTC().Year() > 9999:
+		return errors.New("-expires: the time is too far away; use -expires never")
+	case c.issuer != "" && principal != "" && principal != name:
+		return fmt.Errorf("-from: API key %s has its own principal, but a token identifies its caller; add another API key", name)
+	}
+	return err
+}
+
 // setKey updates the fields of an API key that the flags specify, and preserves the others.
 func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	fields, etag, err := c.getAPIKeyFields(ctx, name)
@@ -331,7 +353,7 @@ func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	}
 	issued, err := c.updateAPIKey(ctx, name, fields, etag)
 	if err != nil {
-		return err
+		return c.explainRejection(name, fields, err)
 	}
 	printExpiry(issued)
 	return c.listKeys(ctx, name)
