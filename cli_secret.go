@@ -496,14 +496,7 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 func (r recipientSet) isStored() bool { return len(r.keys) > 0 && r.initial == "" }
 
 func (r recipientSet) String() string {
-	return "encrypted to " + countRecipients(len(r.keys)) + r.lastChange
-}
-
-func countRecipients(n int) string {
-	if n == 1 {
-		return "1 recipient"
-	}
-	return fmt.Sprintf("%d recipients", n)
+	return "encrypted to " + countOf(len(r.keys), "recipient") + r.lastChange
 }
 
 func (r recipientSet) publicKeys() (keys []string) {
@@ -670,7 +663,7 @@ func (c *resealCmd) reseal(ctx context.Context, r roster, n secretNamespace, lis
 	if err := c.applyReencryption(ctx, p); err != nil {
 		return p, err
 	}
-	warnf(`%s: encrypted to %s; "confman secrets" lists those to rotate`, n.name, countRecipients(len(list)))
+	warnf(`%s: encrypted to %s; "confman secrets" lists those to rotate`, n.name, countOf(len(list), "recipient"))
 	return p, nil
 }
 

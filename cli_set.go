@@ -219,7 +219,7 @@ func (f encryptedFile) diffSummary() string {
 	}
 	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
 	if len(lines) > maxLines {
-		lines = append(lines[:maxLines], fmt.Sprintf("… and %d more lines\n", len(lines)-maxLines))
+		lines = append(lines[:maxLines], fmt.Sprintf("… and %s\n", countOf(len(lines)-maxLines, "more line")))
 	}
 	return strings.Join(lines, "")
 }
@@ -603,7 +603,7 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string, current namespac
 			return err
 		}
 	}
-	question := fmt.Sprintf("Delete %s and its %d setting(s)?", ns, len(keys))
+	question := fmt.Sprintf("Delete %s and its %s?", ns, countOf(len(keys), "setting"))
 	for batch := range slices.Chunk(keys, maxChanges) {
 		if err := c.removeBatch(ctx, ns, current, batch, question); err != nil {
 			return err

@@ -527,7 +527,7 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 		warnf(uncheckedNamespacesNote)
 	}
 	for _, code := range slices.Sorted(maps.Keys(counts)) {
-		warnf("%d secret(s) %s", counts[code], cmp.Or(findingAdvice[code], "need attention"))
+		warnf("%s %s", countOf(counts[code], "secret"), cmp.Or(findingAdvice[code], "in need of attention"))
 	}
 	if delete(counts, codeUnchecked); len(counts) > 0 && err == nil {
 		return exitStatus(1)
@@ -537,13 +537,14 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 
 const uncheckedNamespacesNote = "could not check the namespaces that your API key cannot read"
 
+// findingAdvice follows a count of secrets, so each text must fit both one and many.
 var findingAdvice = map[stableCode]string{
-	codeCannotDecrypt:    `lack a recipient; have one who can decrypt them run "confman reseal", or "confman share" for a key of "always"`,
-	codeRotate:           `must be rotated; change each at its source, then run "confman set NS -secret KEY"`,
-	codePlaintext:        `are plaintext; change each at its source and run "confman set NS -secret KEY", or delete it`,
-	codeUnnamedRecipient: `have a recipient without a name; unshare it, or run "confman set confman.names NAME=age1..."`,
-	codeForeign:          "belong to another namespace; copy them from there, set them again or delete them",
-	codeUnchecked:        `could not be checked, because they have no label; "confman reseal" adds one`,
+	codeCannotDecrypt:    `that a recipient cannot decrypt; have one who can run "confman reseal", or "confman share" for a key of "always"`,
+	codeRotate:           `to rotate; change the value at its source, then run "confman set NS -secret KEY"`,
+	codePlaintext:        `in plaintext; change the value at its source and run "confman set NS -secret KEY", or delete it`,
+	codeUnnamedRecipient: `with a recipient that has no name; unshare it, or run "confman set confman.names NAME=age1..."`,
+	codeForeign:          "from another namespace; copy the value from there, set it again or delete it",
+	codeUnchecked:        `not checked, for lack of a label; "confman reseal" adds one`,
 
-	codeInvalidRecipients: "have an invalid " + recipientsKey + "; correct it, or add a sharing rule",
+	codeInvalidRecipients: "with an invalid " + recipientsKey + "; correct it, or add a sharing rule",
 }

@@ -233,7 +233,7 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 	s.wantExit(0, "hunter2", "set shop -secret K")
 	s.wantExit(1, "", "share -y * ana "+ana, "nothing was changed in comment: entry 2")
 
-	s.wantExit(1, "", "secrets", "entry 2 of AGE_RECIPIENTS", "has 3002 entries", "2 secret(s) have an invalid AGE_RECIPIENTS")
+	s.wantExit(1, "", "secrets", "entry 2 of AGE_RECIPIENTS", "has 3002 entries", "2 secrets with an invalid AGE_RECIPIENTS")
 	s.wantExit(0, "", "secrets shop")
 	s.wantExit(0, "", "share comment", "comment: entry 2")
 	spare := key()

@@ -227,7 +227,7 @@ func (c *undoCmd) restore(ctx context.Context, past reference, names []string) e
 		if err != nil {
 			return err
 		}
-		question = fmt.Sprintf("Restore %s to revision %s, undoing %s later change(s)?", past.ns, past.when, later)
+		question = fmt.Sprintf("Restore %s to revision %s, undoing %s?", past.ns, past.when, later)
 	}
 	err := c.confirmAndWrite(ctx, w, question)
 	needsOneRevision := c.revert != "" || c.wait > 0
@@ -282,8 +282,8 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 	return errors.Join(skipped...)
 }
 
-// countChangesSince counts, for a prompt, the revisions after past that changed any of keys, or any
-// key at all if keys is nil.
+// countChangesSince counts the revisions after past that changed any of keys, or any key at all if
+// keys is nil. The result is for a prompt, as in "2 later changes".
 func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []string) (count string, err error) {
 	const limit = 1000
 	revisions := map[uint64]bool{}
@@ -299,10 +299,10 @@ func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []
 			revisions[e.Revision] = true
 		}
 		if len(revisions) > limit {
-			return fmt.Sprintf("more than %d", limit), nil
+			return fmt.Sprintf("more than %d later changes", limit), nil
 		}
 	}
-	return strconv.Itoa(len(revisions)), nil
+	return countOf(len(revisions), "later change"), nil
 }
 
 // copyCmd is "confman copy". It re-encrypts secrets for the recipients of the target.

@@ -148,7 +148,10 @@ func (n *docNode) dropCommentFields() (notes []string) {
 	if count -= len(n.children); count == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf(`left out %d top-level field(s) whose names start with "//", as comments`, count)}
+	if count == 1 {
+		return []string{`left out 1 top-level field whose name starts with "//", as a comment`}
+	}
+	return []string{fmt.Sprintf(`left out %d top-level fields whose names start with "//", as comments`, count)}
 }
 
 // checkJSONLimits limits nesting and size before hujson, which has no limits, sees the text.
