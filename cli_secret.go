@@ -300,8 +300,7 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 		case isEncrypted(old) && secretEquals(old, value) && (value == redactedValue || !readLabel(old).isForeign(ns)):
 			unchanged[name] = old
 		case value == redactedValue:
-			return nil, nil, fmt.Errorf(`%s is not an existing secret, so %s is not a valid value; use "confman copy" to copy secrets`,
-				name, redactedValue)
+			return nil, nil, placeholderError{ns, name}
 		case isEncrypted(old) || selected.has(name) && name != recipientsKey:
 			plaintexts[name] = value
 			if old != "" && !isEncrypted(old) {
@@ -310,6 +309,14 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 		}
 	}
 	return unchanged, plaintexts, nil
+}
+
+// A placeholderError means that a setting has the placeholder of a secret, but replaces none.
+type placeholderError struct{ ns, name string }
+
+func (e placeholderError) Error() string {
+	return fmt.Sprintf(`%s is not an existing secret, so %s is not a valid value; run "confman set %s -secret %s", `+
+		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.ns, shellArgs(e.name))
 }
 
 // secretEquals reports whether value is the redaction placeholder or the plaintext of secret. It is

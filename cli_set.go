@@ -402,7 +402,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	}
 	file, err := c.encryptFlatFile(ctx, f, current, secretSelection{}, true)
 	if err != nil {
-		return keepDraft(err)
+		return keepDraft(explainRename(variables, f.values(), err))
 	}
 	if i := slices.Index(file.changes, change{Key: recipientsKey}); i >= 0 { // exports omit it
 		file.changes = slices.Delete(file.changes, i, i+1)
@@ -430,6 +430,25 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	printNotes(file.notes)
 	printRestarts(programs)
 	return errors.Join(c.finishChange(ctx, ns, result, programs), removeDraft(draft))
+}
+
+// explainRename replaces a placeholderError if the edit also drops a secret, and so probably renames
+// it. The draft holds no ciphertext that could move to the new name.
+func explainRename(before, after map[string]string, err error) error {
+	renamed, ok := errors.AsType[placeholderError](err)
+	dropped := slices.DeleteFunc(slices.Collect(maps.Keys(before)), func(name string) bool {
+		_, isKept := after[name]
+		return isKept || !isEncrypted(before[name])
+	})
+	if !ok || len(dropped) == 0 {
+		return err
+	}
+	old := "OLD-KEY"
+	if len(dropped) == 1 {
+		old = shellArgs(dropped[0])
+	}
+	return fmt.Errorf(`edit cannot rename a secret; run "confman get %[1]s %[2]s | confman set %[1]s -secret %[3]s", then "confman rm %[1]s %[2]s"`,
+		renamed.ns, old, shellArgs(renamed.name))
 }
 
 // draftsDir returns the directory for files that are being edited. Each draft has a private
