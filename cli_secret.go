@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -485,17 +486,32 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 			"this container; run the command on your own machine, or mount a private key and set CONFMAN_AGE_KEY_FILE", r.ns)
 	}
 	if err != nil {
-		file, err := ensureIdentity()
-		if err == nil {
-			own, err = ownPublicKeys()
+		if own, _, err = ensurePrivateKey(); err != nil {
+			return recipientSet{}, fmt.Errorf("nothing was changed: %w", err)
 		}
-		if err != nil {
-			return recipientSet{}, fmt.Errorf("nothing was changed: cannot save a private key: %w", err)
-		}
-		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", file)
 	}
 	warnf(`to give another machine access, run "confman -keygen age" there and "confman share %s NAME age1..." here`, r.ns)
 	return r.startingWith(own)
+}
+
+// ensurePrivateKey returns the user's public keys, first generating a private key if there is none.
+func ensurePrivateKey() (publicKeys []string, isNew bool, err error) {
+	created, err := ensureIdentity()
+	if _, isFileError := errors.AsType[*fs.PathError](err); isFileError {
+		advice := "set CONFMAN_AGE_KEY_FILE to a path that you can write"
+		if inContainer() {
+			advice = "run this on your own machine, or mount a volume and set CONFMAN_AGE_KEY_FILE to a path in it"
+		}
+		err = fmt.Errorf("cannot save a private key: %w; %s", err, advice)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	if created != "" {
+		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
+	}
+	publicKeys, err = ownPublicKeys()
+	return publicKeys, created != "", err
 }
 
 // isStored reports whether the recipients come from sharing rules, or from AGE_RECIPIENTS in the

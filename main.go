@@ -207,18 +207,11 @@ func keygen(w io.Writer, kind string) error {
 
 // keygenAge prints the user's public keys, first generating a private key if there is none.
 func keygenAge(w io.Writer) error {
-	created, err := ensureIdentity()
+	keys, isNew, err := ensurePrivateKey()
 	if err != nil {
 		return err
 	}
-	if created != "" {
-		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
-	}
-	keys, err := ownPublicKeys()
-	if err != nil {
-		return err
-	}
-	if created != "" || isTerminal(os.Stderr) {
+	if isNew || isTerminal(os.Stderr) {
 		warnf("to decrypt secrets, ask an admin to run: confman share -always PATTERN YOUR-NAME %s", keys[0])
 	}
 	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
