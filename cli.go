@@ -40,6 +40,7 @@ type subcommand struct {
 	summary    string
 	usage      []string  // synopses, without "confman NAME"
 	examples   []example // the first is also shown after a usage error
+	recommend  []string  // the flags of the recommended way, which help lists before the others
 	args       arity
 	shared     sharedFlags
 	complete   completion
@@ -286,19 +287,22 @@ var commands = []subcommand{
 		name:    "run",
 		group:   groupRun,
 		summary: "Run a command with settings as environment variables or files",
-		usage:   []string{"[flags] NAMESPACE[,NAMESPACE...] -- COMMAND [ARG...]", "-file [KEY=]PATH [flags] NAMESPACE[,NAMESPACE...]"},
+		usage: []string{
+			"-once|-rolling [flags] NAMESPACE[,NAMESPACE...] -- COMMAND [ARG...]",
+			"-once|-rolling -file [KEY=]PATH [flags] NAMESPACE[,NAMESPACE...]",
+		},
 		examples: []example{
-			{"run web -- printenv GREETING", "show what an application receives"},
-			{"run common,web -- ./server", "run a service; restart it when settings change"},
-			{"run -rolling -probe ./check web -- ./server", "restart one instance first, and stop if it is unhealthy"},
-			{"run -once web -- ./migrate", "run a job and ignore changes"},
-			{"run -expand common,web -- ./server", "replace references such as ${DB_HOST} in values"},
-			{"run -file web.json -signal HUP web -- ./server", "keep web.json up to date, and signal each change"},
+			{"run -once web -- printenv GREETING", "run a job, which ignores later changes"},
+			{"run -rolling common,web -- ./server", "run a service; each change restarts one instance first"},
+			{"run -rolling -probe ./check web -- ./server", "stop a change if that instance is unhealthy"},
+			{"run -rolling -expand common,web -- ./server", "replace references such as ${DB_HOST} in values"},
+			{"run -rolling -file web.json -signal HUP web -- ./server", "keep web.json up to date, and signal each change"},
 			{"run -once -file web.yaml web", "write web.yaml and exit"},
 		},
-		args:     arity{1, unlimited},
-		complete: completion{namespaces: 1},
-		new:      func(c *cli) action { return &runCmd{cli: c} },
+		recommend: []string{"once", "rolling", "probe", "healthy"},
+		args:      arity{1, unlimited},
+		complete:  completion{namespaces: 1},
+		new:       func(c *cli) action { return &runCmd{cli: c} },
 	},
 	{
 		name:    "sync",
@@ -328,32 +332,33 @@ var commands = []subcommand{
 		name:    "share",
 		group:   groupSecrets,
 		summary: "Let someone decrypt secrets, or list who can",
-		usage:   []string{"[PATTERN]", "[-always] PATTERN NAME [PUBLIC-KEY...] [flags]"},
+		usage:   []string{"-always PATTERN NAME [PUBLIC-KEY...] [flags]", "[PATTERN]"},
 		examples: []example{
+			{"share -always '*-dev' ana age1...", `add a sharing rule for ana, who ran "confman -keygen age"`},
+			{"share -always 'shop-*' ana", "add another; her public key is known by now"},
 			{"share", "list the recipients of every namespace, and the sharing rules"},
-			{"share -always '*-dev' ana age1...", "add a sharing rule, for later namespaces too"},
-			{"share shop ana age1...", `without rules: add ana, who ran "confman -keygen age"`},
-			{"share 'shop-*' ana", "add a known recipient to several namespaces"},
 		},
-		args:     arity{0, unlimited},
-		shared:   yesFlag | commentFlag,
-		complete: completion{namespaces: 1},
-		new:      func(c *cli) action { return &shareCmd{cli: c} },
+		recommend: []string{"always"},
+		args:      arity{0, unlimited},
+		shared:    yesFlag | commentFlag,
+		complete:  completion{namespaces: 1},
+		new:       func(c *cli) action { return &shareCmd{cli: c} },
 	},
 	{
 		name:    "unshare",
 		group:   groupSecrets,
 		summary: "Remove a recipient and re-encrypt the secrets",
-		usage:   []string{"[-always] PATTERN NAME|PUBLIC-KEY [flags]"},
+		usage:   []string{"-always PATTERN NAME|PUBLIC-KEY [flags]", "'*' NAME|PUBLIC-KEY [flags]"},
 		examples: []example{
-			{"unshare '*' ana", "remove ana and her sharing rules; she can still decrypt old revisions"},
 			{"unshare -always '*-dev' ana", "remove one sharing rule"},
 			{"unshare -always '*-production' age1...", "remove a replaced public key from a rule"},
+			{"unshare '*' ana", "remove ana and all her rules; she can still decrypt old revisions"},
 		},
-		args:     arity{2, 2},
-		shared:   yesFlag | commentFlag,
-		complete: completion{namespaces: 1},
-		new:      func(c *cli) action { return &unshareCmd{cli: c} },
+		recommend: []string{"always"},
+		args:      arity{2, 2},
+		shared:    yesFlag | commentFlag,
+		complete:  completion{namespaces: 1},
+		new:       func(c *cli) action { return &unshareCmd{cli: c} },
 	},
 	{
 		name:     "reseal",

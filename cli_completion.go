@@ -6,7 +6,6 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -148,7 +147,9 @@ func (c *completionCmd) candidates(ctx context.Context, before []string, last st
 	}
 	target, _ := cmd.instantiate()
 	if strings.HasPrefix(last, "-") {
-		visitCurrentFlags(target.flags, func(f *flag.Flag) { found = append(found, "-"+f.Name) })
+		for _, f := range currentFlags(target.flags) {
+			found = append(found, "-"+f.Name)
+		}
 		return found
 	}
 

@@ -14,7 +14,8 @@ import (
 
 // printOverview prints "confman -h": every command by group, and then the server's flags.
 func printOverview(serverFlags *flag.FlagSet) {
-	fmt.Print(`Confman stores configuration and secrets for distributed systems.
+	fmt.Print(`Confman is a self-hosted configuration and secrets service that can try each change on one
+instance of your application, and roll it back if its health check fails.
 
 Usage: confman COMMAND [ARG...]
        confman [server flags]
@@ -33,7 +34,7 @@ web@32, web@-10m, web@friday or web@2026-01-31T12:00:00Z.
 
 Without a command, confman starts a server.
 `)
-	printFlags("Server flags", serverFlags)
+	printFlags(flagSection{"Server flags", currentFlags(serverFlags)})
 }
 
 // printHelp prints "confman COMMAND -h".
@@ -44,7 +45,26 @@ func (cmd *subcommand) printHelp(flags *flag.FlagSet) {
 		fmt.Fprintf(w, "  confman %s\t%s\n", e.line, e.effect)
 	}
 	w.Flush()
-	printFlags("Flags", flags)
+	printFlags(cmd.flagSections(flags)...)
+}
+
+// A flagSection is a heading in the help, and the flags under it.
+type flagSection struct {
+	heading string
+	flags   []*flag.Flag
+}
+
+// flagSections puts the flags of the recommended way first, if the command has one.
+func (cmd *subcommand) flagSections(flags *flag.FlagSet) []flagSection {
+	if cmd.recommend == nil {
+		return []flagSection{{"Flags", currentFlags(flags)}}
+	}
+	var recommended []*flag.Flag
+	for _, name := range cmd.recommend {
+		recommended = append(recommended, flags.Lookup(name))
+	}
+	others := slices.DeleteFunc(currentFlags(flags), func(f *flag.Flag) bool { return slices.Contains(recommended, f) })
+	return []flagSection{{"Recommended flags", recommended}, {"Other flags", others}}
 }
 
 // synopsis returns the command's usage lines.
@@ -56,28 +76,28 @@ func (cmd *subcommand) synopsis() string {
 // olderSpelling is the usage of a flag that still works, but is never listed or suggested.
 const olderSpelling = "older spelling"
 
-// visitCurrentFlags calls visit for each flag that is not an olderSpelling.
-func visitCurrentFlags(flags *flag.FlagSet, visit func(*flag.Flag)) {
+// currentFlags returns the flags that are not an olderSpelling, sorted by name.
+func currentFlags(flags *flag.FlagSet) (current []*flag.Flag) {
 	flags.VisitAll(func(f *flag.Flag) {
 		if f.Usage != olderSpelling {
-			visit(f)
+			current = append(current, f)
 		}
 	})
+	return current
 }
 
-// printFlags prints a table of flags under a heading, or nothing if there are none.
-func printFlags(heading string, flags *flag.FlagSet) {
-	var rows string
-	visitCurrentFlags(flags, func(f *flag.Flag) {
-		value, usage := flag.UnquoteUsage(f)
-		usage = strings.ReplaceAll(usage, "\n", "\n\t")
-		rows += fmt.Sprintf("  -%s %s\t%s\n", f.Name, strings.ToUpper(value), usage)
-	})
-	if rows == "" {
-		return
-	}
+// printFlags prints a table for each section that has flags.
+func printFlags(sections ...flagSection) {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(w, "\n%s:\n%s", heading, rows)
+	for _, section := range sections {
+		if len(section.flags) > 0 {
+			fmt.Fprintf(w, "\n%s:\n", section.heading)
+		}
+		for _, f := range section.flags {
+			value, usage := flag.UnquoteUsage(f)
+			fmt.Fprintf(w, "  -%s %s\t%s\n", f.Name, strings.ToUpper(value), strings.ReplaceAll(usage, "\n", "\n\t"))
+		}
+	}
 	w.Flush()
 }
 
@@ -199,7 +219,9 @@ func explainFlagError(flags *flag.FlagSet, err error) error {
 func suggestFlag(flags *flag.FlagSet, err error) error {
 	name, unknown := strings.CutPrefix(err.Error(), undefinedFlag)
 	var names []string
-	visitCurrentFlags(flags, func(f *flag.Flag) { names = append(names, f.Name) })
+	for _, f := range currentFlags(flags) {
+		names = append(names, f.Name)
+	}
 	if match := suggest(name, names, flagSynonyms); unknown && match != "" {
 		return fmt.Errorf("unknown flag -%s; did you mean -%s?", name, match)
 	}

@@ -23,7 +23,8 @@ type shareCmd struct {
 }
 
 func (c *shareCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.always, "always", false, "add a sharing rule, which the server enforces")
+	f.BoolVar(&c.always, "always", false, "add a sharing rule, which the server enforces, also in later namespaces;\n"+
+		"without it, change the recipient lists of namespaces that have no rule")
 }
 
 // sharedWith starts the comment of a share. If the name cannot be saved, unshare finds it there.
@@ -448,7 +449,8 @@ type unshareCmd struct {
 }
 
 func (c *unshareCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.always, "always", false, "remove a sharing rule")
+	f.BoolVar(&c.always, "always", false, "remove a sharing rule; without it, a PATTERN other than '*'\n"+
+		"changes the recipient lists of namespaces that have no rule")
 }
 
 // A removal is the plan to remove one person.
