@@ -490,7 +490,7 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 			return recipientSet{}, fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
-	warnf(`to give another machine access, run "confman -keygen age" there and "confman share %s NAME age1..." here`, r.ns)
+	warnf(`to give another machine access, run "confman -keygen age" there and "confman share -always %s NAME age1..." here`, r.ns)
 	return r.startingWith(own)
 }
 
@@ -550,8 +550,8 @@ func (r recipientSet) includesUser() bool {
 // check returns an error if there are no recipients.
 func (r recipientSet) check() error {
 	if len(r.keys) == 0 {
-		return fmt.Errorf(`%s has no recipients for secrets; run "confman -keygen age" to become the first, `+
-			`or add a sharing rule with "confman share -always"`, r.ns)
+		return fmt.Errorf(`%s has no recipients for secrets; run "confman -keygen age" for a public key, `+
+			`and add a sharing rule with "confman share -always %[1]s NAME age1..."`, r.ns)
 	}
 	return nil
 }

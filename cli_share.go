@@ -360,11 +360,11 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 		return err
 	}
 	if len(namespaces) == 0 && (pattern != "*" || book.rules() == nil) {
-		ns := pattern
-		if !validNamespace(ns) {
-			ns = "NS"
+		target := "PATTERN"
+		if pattern != "*" {
+			target = shellQuote(pattern)
 		}
-		warnf(`no recipients yet; run "confman set %s -secret KEY" to store the first secret`, ns)
+		warnf(`no recipients yet; add a sharing rule with "confman share -always %s NAME age1..."`, target)
 	}
 	if pattern != "*" {
 		return nil

@@ -4,6 +4,8 @@
 package main
 
 import (
+	"go/token"
+	"go/ast"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -218,6 +220,60 @@ func TestManualFlags(t *testing.T) {
 	}
 	slices.Sort(got)
 	same(t, "flags", want, got)
+}
+
+// TestOneWayIsTaught checks that the command lines in help, messages, the web UI, deploy and the manual
+// pass -once or -rolling to run, and use sharing rules instead of recipient lists.
+func TestOneWayIsTaught(t *testing.T) {
+	t.Parallel()
+	// A command line ends with its line or its quotation. Without arguments, it only names the command.
+	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
+	// These are about a namespace that has a list, or repeat the form that the user chose.
+	exceptions := map[string][]string{
+		"cli_share.go":      {"share %s %s age1...", "unshare %s %s"},
+		"cli_sharing.go":    {"share %[1]s NAME %[3]s", "unshare %s %s"},
+		"secret_sharing.go": {"unshare %[3]s NAME"},
+		"docs/secrets.md":   {"share tools ana $ANA -y", "unshare tools ana"},
+	}
+	check := func(file, content string) {
+		for _, m := range commandLine.FindAllStringSubmatch(strings.ReplaceAll(content, "\\\n", ""), -1) {
+			args, _, _ := strings.Cut(m[2], " -- ")
+			words := strings.Fields(args)
+			ok := slices.Contains(exceptions[file], m[1]+" "+m[2]) || len(words) < 2
+			if m[1] == "run" {
+				ok = args == "-h" || strings.Contains(args, "-once") || strings.Contains(args, "-rolling")
+			} else if !ok {
+				ok = slices.Contains(words, "-always") || m[1] == "unshare" && words[0] == "'*'"
+			}
+			if !ok {
+				t.Errorf("%s: %q does not teach the recommended way", file, m[0])
+			}
+		}
+	}
+
+	for _, cmd := range commands {
+		check("the usage of "+cmd.name, cmd.synopsis())
+		for _, e := range cmd.examples {
+			check("the examples of "+cmd.name, "confman "+e.line)
+		}
+	}
+	inspectSource(t, func(file string, decl ast.Decl) {
+		ast.Inspect(decl, func(n ast.Node) bool {
+			if literal, ok := n.(*ast.BasicLit); ok && literal.Kind == token.STRING {
+				value, _ := strconv.Unquote(literal.Value)
+				check(file, value)
+			}
+			return true
+		})
+	}, "*.go")
+	for _, pattern := range []string{"README.md", "docs/*.md", "console/*.js", "deploy/*.*", "deploy/*/*"} {
+		names, _ := filepath.Glob(pattern)
+		for _, name := range names {
+			if name != "docs/run.md" { // it explains the guess and -splay
+				check(name, text(t, name))
+			}
+		}
+	}
 }
 
 // helpText returns the output of confman -help.

@@ -329,7 +329,7 @@ func TestOfferEncryption(t *testing.T) {
 
 	code, out := s.runInTerminalWithStdin(strings.NewReader(envFile), accept, "set", "shop")
 	for _, want := range []string{
-		"DATABASE_URL, SMTP_PASS. " + prompt, "your private key is in ", "confman share shop NAME age1...", "4 changed",
+		"DATABASE_URL, SMTP_PASS. " + prompt, "your private key is in ", "confman share -always shop NAME age1...", "4 changed",
 	} {
 		if code != 0 || !strings.Contains(out, want) {
 			t.Errorf("first import: got exit code %d, %q; want 0 and %q", code, out, want)
