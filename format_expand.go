@@ -193,6 +193,8 @@ func (x *expander) expand(key string) error {
 			return "", false, fail("it refers to a missing setting", ref.name)
 		case other == "":
 			return "", false, fail("it refers to a name that several keys map to", ref.name)
+		case other == key:
+			return "", false, fail("it refers to itself, and cannot see the value of an earlier layer", "")
 		case x.started[other] && !x.finished[other]:
 			return "", false, fail("its references form a cycle", ref.name)
 		}

@@ -60,7 +60,7 @@ func TestReferenceSyntax(t *testing.T) {
 		"${NO?hidden}":      "V: it refers to a missing setting (NO)",
 		"${NO:-${NEITHER}}": "V: it refers to a missing setting (NEITHER)",
 		"${EMPTY:?hidden}":  "V: it refers to an empty setting (EMPTY)",
-		"${V:-hidden}":      "V: its references form a cycle",
+		"${V:-hidden}":      "V: it refers to itself",
 		"${LOOP}":           "LOOP: its references form a cycle",
 	} {
 		if _, err := expandText(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hidden") {
