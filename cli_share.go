@@ -1,5 +1,5 @@
 // The share and unshare commands list, add and remove the recipients of secrets. They change the
-// AGE_RECIPIENTS of namespaces that have no sharing rules; cli_sharing.go changes the rules.
+// AGE_RECIPIENTS of namespaces that have no sharing rules; cli_share_rules.go changes the rules.
 
 package main
 
