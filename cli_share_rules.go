@@ -1,5 +1,5 @@
-// The commands that work with sharing rules: share -always, unshare -always and secrets. Changing a
-// rule needs no private key. The command then re-encrypts what it can, and lists the rest.
+// Changes to sharing rules: share -always and unshare -always. Changing a rule needs no private key.
+// The command then re-encrypts what it can, and lists the rest.
 
 package main
 
@@ -7,13 +7,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"os"
 	"slices"
 	"strings"
-	"time"
 )
 
 func checkPatterns(list string) error {
@@ -21,44 +19,6 @@ func checkPatterns(list string) error {
 		return fmt.Errorf("expected namespaces or patterns such as 'shop-*,*-dev', not %q", truncate(list, 100))
 	}
 	return nil
-}
-
-// warnAboutRecipients reports what is surprising about the recipients of a namespace, after a write
-// that stored a secret or a recipient list there.
-func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
-	values := map[string]*string{}
-	maps.Copy(values, w.overrides)
-	for _, ch := range w.changes {
-		values[ch.Key] = ch.Value
-	}
-	warnDirectRuleChange(w.ns, w.changes)
-	hasSecret := slices.ContainsFunc(slices.Collect(maps.Values(values)), func(v *string) bool { return v != nil && isEncrypted(*v) })
-	if !hasSecret && values[recipientsKey] == nil {
-		return
-	}
-	l, err := c.getRecipients(ctx, w.ns)
-	if err != nil {
-		warnf(`could not check that the recipients of %s include the public keys of "always"`, w.ns)
-		return
-	}
-	keys := l.publicKeys()
-	own, _ := ownPublicKeys()
-	switch isOutsider := hasSecret && !containsAny(keys, own); {
-	case isOutsider && len(keys) > 0 && containsAll(l.Always, keys):
-		warnf(`only the public keys of "always" can decrypt the secrets of %s; you cannot, and its applications probably cannot`, w.ns)
-	case isOutsider && l.Managed:
-		var names []string
-		for _, r := range l.Recipients {
-			names = append(names, cmp.Or(r.Name, abbreviateKey(r.PublicKey)))
-		}
-		warnf("the secrets of %s are readable only by %s", w.ns, joinFirst(uniqueStrings(names), 10))
-	}
-	if list := publicKeysIn(values[recipientsKey]); l.Managed && list != nil && !slices.Equal(list, keys) {
-		warnf("%s has no effect in %s, because sharing rules decide its recipients", recipientsKey, w.ns)
-	}
-	for _, key := range withoutStrings(l.Always, keys) {
-		warnf(`the recipients of %s lack %s, a public key of "always"; run "confman share %[1]s NAME %[3]s"`, w.ns, abbreviateKey(key), shellQuote(key))
-	}
 }
 
 // warnDirectRuleChange warns about a command that changes rules like any other setting.
@@ -466,85 +426,4 @@ func printRules(book addressBook, namespaces []secretNamespace) error {
 		fmt.Fprintf(w, "%s\t%s\n", pattern, strings.Join(uniqueStrings(names[pattern]), ", "))
 	}
 	return w.Flush()
-}
-
-// secretsCmd is "confman secrets".
-type secretsCmd struct {
-	*cli
-	json bool
-}
-
-func (c *secretsCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.json, "json", false, "print one JSON object per secret")
-}
-
-func (c *secretsCmd) check(args []string) error { return checkPatterns(append(args, "*")[0]) }
-
-func (c *secretsCmd) run(ctx context.Context, args []string) error {
-	pattern := append(args, "*")[0]
-	secrets, extras, err := c.listSecrets(ctx, pattern)
-	if err != nil {
-		return err
-	}
-	secrets = append(secrets, extras.Plaintext...)
-	slices.SortStableFunc(secrets, func(a, b secretStatus) int {
-		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Key, b.Key))
-	})
-	if err := c.checkNamespaceExists(ctx, pattern); err != nil { // a typo must not pass the check
-		return err
-	}
-	user, err := c.whoami(ctx)
-	if err != nil {
-		return err
-	}
-
-	var rows strings.Builder
-	counts := map[stableCode]int{}
-	for _, s := range secrets {
-		setAt, texts := "unknown", []string(nil)
-		if at, err := time.Parse(time.RFC3339, *cmp.Or(s.SetAt, new(""))); err == nil {
-			setAt = formatLocalMinute(at)
-		}
-		for _, f := range s.Findings {
-			texts = append(texts, f.Text)
-			counts[f.Code]++
-		}
-		fmt.Fprintf(&rows, "%s\t%s\t%s\t%s\n", s.Namespace, s.Key, setAt, cmp.Or(strings.Join(texts, "; "), "-"))
-	}
-	switch {
-	case len(secrets) == 0:
-		warnf("no secrets found")
-	case c.json:
-		err = printJSONLines(secrets...)
-	default:
-		w := newTable("NAMESPACE\tKEY\tLAST SET\tNEEDS ATTENTION")
-		fmt.Fprint(w, rows.String())
-		err = w.Flush()
-	}
-
-	printNotes(extras.Notes)
-	if strings.Contains(pattern, "*") && !user.caller().canEverywhere(reader) {
-		warnf(uncheckedNamespacesNote)
-	}
-	for _, code := range slices.Sorted(maps.Keys(counts)) {
-		warnf("%s %s", countOf(counts[code], "secret"), cmp.Or(findingAdvice[code], "in need of attention"))
-	}
-	if delete(counts, codeUnchecked); len(counts) > 0 && err == nil {
-		return exitStatus(1)
-	}
-	return err
-}
-
-const uncheckedNamespacesNote = "could not check the namespaces that your API key cannot read"
-
-// findingAdvice follows a count of secrets, so each text must fit both one and many.
-var findingAdvice = map[stableCode]string{
-	codeCannotDecrypt:    `that a recipient cannot decrypt; have one who can run "confman reseal", or "confman share" for a key of "always"`,
-	codeRotate:           `to rotate; change the value at its source, then run "confman set NS -secret KEY"`,
-	codePlaintext:        `in plaintext; change the value at its source and run "confman set NS -secret KEY", or delete it`,
-	codeUnnamedRecipient: `with a recipient that has no name; unshare it, or run "confman set confman.names NAME=age1..."`,
-	codeForeign:          "from another namespace; copy the value from there, set it again or delete it",
-	codeUnchecked:        `not checked, for lack of a label; "confman reseal" adds one`,
-
-	codeInvalidRecipients: "with an invalid " + recipientsKey + "; correct it, or add a sharing rule",
 }

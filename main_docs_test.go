@@ -230,8 +230,10 @@ func TestOneWayIsTaught(t *testing.T) {
 	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
 	// These are about a namespace that has a list, or repeat the form that the user chose.
 	exceptions := map[string][]string{
-		"cli_share.go":      {"share %s %s age1...", "unshare %s %s"},
-		"cli_sharing.go":    {"share %[1]s NAME %[3]s", "unshare %s %s"},
+		"cli_recipients.go": {"share %[1]s NAME %[3]s"},
+		"cli_share.go": {"share %s %s age1..."},
+		"cli_share_rules.go": {"unshare %s %s"},
+		"cli_unshare.go": {"unshare %s %s"},
 		"secret_sharing.go": {"unshare %[3]s NAME"},
 		"docs/secrets.md":   {"share tools ana $ANA -y", "unshare tools ana"},
 	}

@@ -1,0 +1,119 @@
+// "confman secrets" lists secrets and what needs attention. Other commands use the same report to
+// learn who can decrypt a secret.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// secretsCmd is "confman secrets".
+type secretsCmd struct {
+	*cli
+	json bool
+}
+
+func (c *secretsCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print one JSON object per secret")
+}
+
+func (c *secretsCmd) check(args []string) error { return checkPatterns(append(args, "*")[0]) }
+
+func (c *secretsCmd) run(ctx context.Context, args []string) error {
+	pattern := append(args, "*")[0]
+	secrets, extras, err := c.listSecrets(ctx, pattern)
+	if err != nil {
+		return err
+	}
+	secrets = append(secrets, extras.Plaintext...)
+	slices.SortStableFunc(secrets, func(a, b secretStatus) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Key, b.Key))
+	})
+	if err := c.checkNamespaceExists(ctx, pattern); err != nil { // a typo must not pass the check
+		return err
+	}
+	user, err := c.whoami(ctx)
+	if err != nil {
+		return err
+	}
+
+	var rows strings.Builder
+	counts := map[stableCode]int{}
+	for _, s := range secrets {
+		setAt, texts := "unknown", []string(nil)
+		if at, err := time.Parse(time.RFC3339, *cmp.Or(s.SetAt, new(""))); err == nil {
+			setAt = formatLocalMinute(at)
+		}
+		for _, f := range s.Findings {
+			texts = append(texts, f.Text)
+			counts[f.Code]++
+		}
+		fmt.Fprintf(&rows, "%s\t%s\t%s\t%s\n", s.Namespace, s.Key, setAt, cmp.Or(strings.Join(texts, "; "), "-"))
+	}
+	switch {
+	case len(secrets) == 0:
+		warnf("no secrets found")
+	case c.json:
+		err = printJSONLines(secrets...)
+	default:
+		w := newTable("NAMESPACE\tKEY\tLAST SET\tNEEDS ATTENTION")
+		fmt.Fprint(w, rows.String())
+		err = w.Flush()
+	}
+
+	printNotes(extras.Notes)
+	if strings.Contains(pattern, "*") && !user.caller().canEverywhere(reader) {
+		warnf(uncheckedNamespacesNote)
+	}
+	for _, code := range slices.Sorted(maps.Keys(counts)) {
+		warnf("%s %s", countOf(counts[code], "secret"), cmp.Or(findingAdvice[code], "in need of attention"))
+	}
+	if delete(counts, codeUnchecked); len(counts) > 0 && err == nil {
+		return exitStatus(1)
+	}
+	return err
+}
+
+const uncheckedNamespacesNote = "could not check the namespaces that your API key cannot read"
+
+// findingAdvice follows a count of secrets, so each text must fit both one and many.
+var findingAdvice = map[stableCode]string{
+	codeCannotDecrypt:    `that a recipient cannot decrypt; have one who can run "confman reseal", or "confman share" for a key of "always"`,
+	codeRotate:           `to rotate; change the value at its source, then run "confman set NS -secret KEY"`,
+	codePlaintext:        `in plaintext; change the value at its source and run "confman set NS -secret KEY", or delete it`,
+	codeUnnamedRecipient: `with a recipient that has no name; unshare it, or run "confman set confman.names NAME=age1..."`,
+	codeForeign:          "from another namespace; copy the value from there, set it again or delete it",
+	codeUnchecked:        `not checked, for lack of a label; "confman reseal" adds one`,
+
+	codeInvalidRecipients: "with an invalid " + recipientsKey + "; correct it, or add a sharing rule",
+}
+
+// loadAccess returns the server's answer to who can decrypt the secrets that match a pattern.
+func (c *cli) loadAccess(ctx context.Context, pattern string) ([]secretStatus, error) {
+	secrets, _, err := c.listSecrets(ctx, pattern)
+	isIncomplete := err == nil && len(secrets) > 0 && secrets[0].Access == nil
+	if !isIncomplete && !errors.Is(err, errInternal) {
+		return secrets, err
+	}
+
+	// The previous release omits who has access, and fails on some invalid lists.
+	namespaces, err := c.findSecrets(ctx, pattern)
+	secrets = nil
+	for _, n := range namespaces {
+		intended := n.sharing.audience(n.name, func(keyFingerprint, bool) keyOwner { return keyOwner{} })
+		for _, s := range n.secrets {
+			status := secretStatus{Namespace: n.name, Key: s.Key, Revision: s.Revision}
+			status.Access, status.Findings = intended.check(s.label)
+			secrets = append(secrets, status)
+		}
+	}
+	return secrets, err
+}

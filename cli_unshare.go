@@ -1,0 +1,481 @@
+// "confman unshare" removes a recipient. It exits with 0 only if no current secret is encrypted to
+// them and no scheduled revert will readmit them. Otherwise it does what it can and lists the rest.
+// With -always, it continues in cli_share_rules.go.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// unshareCmd is "confman unshare".
+type unshareCmd struct {
+	*cli
+	always bool
+}
+
+func (c *unshareCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.always, "always", false, "remove a sharing rule; without it, a PATTERN other than '*'\n"+
+		"changes the recipient lists of namespaces that have no rule")
+}
+
+// A removal is the plan to remove one person.
+type removal struct {
+	name       string
+	pattern    string
+	keys       []string // their public keys
+	everywhere bool     // the pattern is *
+	plans      []reencryption
+	names      map[string][]string // the public keys that remain under each affected name
+	rules      *ruleIndex          // afterwards; nil if no rule changes
+	cancel     []pendingRevert
+	undone     []error              // what cannot be done
+	refused    []string             // the namespaces that undone explains as a whole
+	causes     map[[2]string]string // by namespace and key, why a secret cannot be re-encrypted
+
+	// If the name's history was redacted, any public key that is not in identified may be theirs.
+	isRedacted bool
+	identified []string
+}
+
+func (c *unshareCmd) run(ctx context.Context, args []string) error {
+	pattern, name := args[0], args[1]
+	if err := checkPatterns(pattern); err != nil { // it would match nothing, as if there were nothing to remove
+		return err
+	}
+	if isKeyAsName(name) {
+		return errPrivateKeyAsName
+	}
+	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
+	if c.always {
+		return c.removeRules(ctx, pattern, name)
+	}
+	// Read the reverts first, so that one that fires meanwhile is not missed by both reads.
+	reverts, err := c.loadRevertedValues(ctx, pattern)
+	if err != nil {
+		return err
+	}
+	r, err := c.loadRoster(ctx)
+	if err != nil {
+		return err
+	}
+	namespaces, err := c.findSecrets(ctx, pattern)
+	if err == nil {
+		err = c.checkNamespaceExists(ctx, pattern)
+	}
+	if err != nil {
+		return err
+	}
+
+	m := removal{name: name, pattern: pattern, everywhere: slices.Contains(splitPatterns(pattern), "*")}
+	m.causes = map[[2]string]string{}
+	var renamed []string
+	m.keys, renamed = r.keysToRemove(name, namespaces)
+	m.isRedacted = r.names.of(name).isRedacted()
+	m.identified = slices.AppendSeq(slices.Concat(m.keys, r.own), maps.Keys(r.owners))
+	m.reportRenamed(r, renamed, namespaces)
+	c.reportUnnamed(ctx, r, &m, namespaces)
+	if len(m.keys) == 0 && !m.isRedacted {
+		return errors.Join(fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name),
+			errors.Join(m.undone...))
+	}
+	if m.everywhere {
+		m.planNames(r)
+	}
+	for _, n := range namespaces {
+		if err := c.planNamespace(ctx, r, &m, n); err != nil {
+			return err
+		}
+	}
+	m.planReverts(reverts)
+	if len(m.plans)+len(m.names)+len(m.cancel) == 0 {
+		return cmp.Or(errors.Join(append(m.undone, c.checkRemoved(ctx, m))...), fmt.Errorf("%s is not a recipient", name))
+	}
+
+	if len(m.names) > 0 {
+		warnf("removing the public keys of %s from %s (%s)", name, namesNamespace, strings.Join(slices.Sorted(maps.Keys(m.names)), ", "))
+	}
+	for _, revert := range m.cancel {
+		warnf("canceling the revert of revision %d in %s, which would readmit %s", revert.Revision, revert.Namespace, name)
+	}
+	question := fmt.Sprintf("stop sharing these secrets with %s?", cmp.Or(r.describeAll(m.keys), name))
+	if err := c.confirmReencryptions(ctx, m.plans, question); err != nil {
+		return err
+	}
+	return c.apply(ctx, m, r.book)
+}
+
+// isKeyArgument reports whether an argument of unshare is a public key, possibly abbreviated.
+func isKeyArgument(name string) bool {
+	suffix, isAbbreviated := strings.CutPrefix(name, "...")
+	return isAbbreviated && len(suffix) >= abbreviatedKeyLen || len(splitRecipients(name)) == 1 && isPublicKey(name)
+}
+
+// keysToRemove returns the public keys that an argument of unshare identifies. A name includes its
+// former keys, except those in renamed, which now belong to another name.
+func (r roster) keysToRemove(name string, namespaces []secretNamespace) (keys, renamed []string) {
+	if isKeyArgument(name) {
+		suffix, isAbbreviated := strings.CutPrefix(name, "...")
+		if !isAbbreviated {
+			return splitRecipients(name), nil
+		}
+		known := slices.Concat(r.names.publicKeys(), r.book.allPublicKeys())
+		for _, n := range namespaces {
+			known = append(append(known, n.effectiveList(r.own)...), n.history.publicKeys()...)
+		}
+		return uniqueStrings(slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })), nil
+	}
+	keys, former := r.book.publicKeys(name), r.names.ofOwner(name).publicKeys()
+	for _, rule := range r.book.rules() {
+		if rule.name == name {
+			keys = uniqueStrings(keys, rule.keys)
+		}
+	}
+	for _, n := range namespaces { // for a user who cannot read the rules
+		for _, recipient := range n.sharing.Recipients {
+			if recipient.Name == name && r.book == nil {
+				keys = uniqueStrings(keys, []string{recipient.PublicKey})
+			}
+		}
+	}
+	for _, key := range withoutStrings(former, keys) {
+		if r.owners[key] != "" {
+			renamed = append(renamed, key)
+		} else if name != alwaysRecipient {
+			keys = append(keys, key)
+		}
+	}
+	return keys, renamed
+}
+
+// reportRenamed records the person's former public keys that have another name. A writer of
+// confman.names can have moved a key in either direction, so only the user can tell whose it is.
+func (m *removal) reportRenamed(r roster, keys []string, namespaces []secretNamespace) {
+	for _, key := range keys {
+		hasAccess := slices.ContainsFunc(namespaces, func(n secretNamespace) bool {
+			return slices.Contains(n.sharing.publicKeys(), key) || slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.has(key) })
+		})
+		if m.name != alwaysRecipient && (m.everywhere || hasAccess) {
+			m.undone = append(m.undone, fmt.Errorf(`not removing %s, a former public key of %s that is now listed as %s; `+
+				`if it is still theirs, run "confman unshare %s %s"`,
+				abbreviateKey(key), m.name, r.owners[key], shellQuote(m.pattern), shellQuote(abbreviateKey(key))))
+		}
+	}
+}
+
+// reportUnnamed names the remaining recipients that have no name, and who added them. One that the
+// person added, or that was shared under their name, may well be theirs.
+func (c *unshareCmd) reportUnnamed(ctx context.Context, r roster, m *removal, namespaces []secretNamespace) {
+	if m.isRedacted { // reportSuspects covers all of them
+		return
+	}
+	aliases := []string{strings.ToLower(m.name)}
+	apiKeys, _ := c.listAPIKeys(ctx) // only an unrestricted admin may
+	for _, k := range apiKeys {
+		if strings.EqualFold(k.Name, m.name) {
+			aliases = append(aliases, strings.ToLower(k.Principal))
+		}
+	}
+	isTheirs := func(e event) bool {
+		actor := strings.ToLower(e.Actor)
+		user, _, _ := strings.Cut(actor, "@")
+		return containsAny(aliases, []string{actor, user}) || strings.HasPrefix(strings.ToLower(e.Comment)+":", sharedWith+aliases[0]+":")
+	}
+	report := func(key string, o origin) {
+		text := fmt.Sprintf("%s, %s, has no name", abbreviateKey(key), o)
+		if isTheirs(o.addition) {
+			m.undone = append(m.undone, fmt.Errorf(`%s, and was added by or for %s; run "confman unshare '*' %s", or give it a name in %s`,
+				text, m.name, shellQuote(abbreviateKey(key)), namesNamespace))
+		} else if len(m.keys) > 0 {
+			warnf("%s and remains a recipient", text)
+		}
+	}
+
+	always, _ := usableKeys(r.book.publicKeys(alwaysRecipient))
+	for _, key := range withoutStrings(always, m.identified) {
+		report(key, r.originIn(alwaysRecipient, key))
+	}
+	for _, n := range namespaces {
+		if n.listErr != nil {
+			warnf("%s: %v", n.name, n.listErr)
+		}
+		var unnamed []string
+		for _, to := range n.sharing.Recipients {
+			if to.Name == "" {
+				unnamed = append(unnamed, to.PublicKey)
+			}
+		}
+		if unnamed, _ = usableKeys(withoutStrings(unnamed, always)); len(unnamed) == 0 {
+			continue
+		}
+		originOf := r.originsOf(n.name, n.history)
+		for _, key := range withoutStrings(unnamed, slices.Concat(m.keys, r.own)) {
+			report(key, originOf(key))
+		}
+	}
+}
+
+// suspects returns the public keys on a list that may be former keys of the person.
+func (m *removal) suspects(keys []string) []string {
+	if !m.isRedacted {
+		return nil
+	}
+	return withoutStrings(keys, m.identified)
+}
+
+// isSuspect reports whether a label lists a public key that may be a former key of the person.
+func (m *removal) isSuspect(l label) bool { return m.isRedacted && len(l.outside(m.identified)) > 0 }
+
+// reportSuspects records the public keys on a list that may be former keys of the person.
+func (m *removal) reportSuspects(where string, list []string) {
+	for _, key := range m.suspects(list) {
+		m.undone = append(m.undone, fmt.Errorf("%s: %s has no name and may belong to %s, whose former public keys were redacted; "+
+			"unshare it, or give it a name in %s", where, abbreviateKey(key), m.name, namesNamespace))
+	}
+}
+
+// planNamespace adds the change to one namespace, if it needs any.
+func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n secretNamespace) error {
+	list := n.effectiveList(r.own)
+	m.reportSuspects(n.name, list)
+	if n.sharing.Managed {
+		return c.planManagedRemoval(ctx, r, m, n)
+	}
+	isListed := n.isListed(m.keys)
+	remaining := withoutStrings(list, m.keys)
+	if isListed && len(remaining) == 0 {
+		m.undone = append(m.undone,
+			fmt.Errorf("cannot remove the last recipient of %s; add another one first, or remove the secrets", n.name))
+		m.refused = append(m.refused, n.name)
+		return nil
+	}
+	p, err := c.planReencryption(ctx, r, n, remaining, nil)
+	if err != nil {
+		return err
+	}
+
+	isAffected := isListed
+	var unverified []string
+	for _, s := range n.secrets {
+		switch {
+		case p.left[s.Key] == nil: // a recipient who is not on the list may be the same person
+			isAffected = isAffected || s.label.mayInclude(m.keys) || len(s.label.outside(list)) > 0 && n.listErr == nil
+		case s.label.mayInclude(m.keys) || m.isSuspect(s.label): // checkRemoved reports it
+			m.causes[[2]string{n.name, s.Key}] = p.left[s.Key].Error()
+		case (isListed || m.everywhere) && !canDecrypt(s.Value):
+			unverified = append(unverified, s.Key)
+		}
+	}
+	wasListed := isListed || n.history.isRedacted() || containsAny(n.history.publicKeys(), m.keys)
+	if unverified != nil && wasListed {
+		m.undone = append(m.undone, fmt.Errorf("%s: %s may still decrypt %s: its label does not list them, but only a recipient can verify that",
+			n.name, m.name, joinKeys(unverified)))
+	}
+	if isAffected {
+		m.plans = append(m.plans, p)
+	}
+	return nil
+}
+
+// planManagedRemoval is planNamespace for a managed namespace, which only unshare '*' changes.
+func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *removal, n secretNamespace) error {
+	isRecipient := containsAny(n.sharing.publicKeys(), m.keys)
+	hasSecrets := slices.ContainsFunc(n.secrets, func(s storedSecret) bool { return s.label.mayInclude(m.keys) || m.isSuspect(s.label) })
+	next := n.sharing
+	switch {
+	case !isRecipient && !hasSecrets && !(m.everywhere && n.isListed(m.keys)): // the list applies if the last rule is deleted
+		return nil
+	case isRecipient && m.rules == nil:
+		m.undone = append(m.undone, n.errManaged("unshare", m.name, m.keys))
+		m.refused = append(m.refused, n.name)
+		return nil
+	case isRecipient:
+		next = m.rules.recipientsOf(n.name, "")
+	case !m.everywhere:
+		m.undone = append(m.undone, fmt.Errorf(`sharing rules decide the recipients of %s, and omit %s already; run "confman reseal %[1]s"`,
+			n.name, m.name))
+		m.refused = append(m.refused, n.name)
+		return nil
+	}
+	p, err := c.planManaged(ctx, r, n, next)
+	m.plans = append(m.plans, p)
+	return err
+}
+
+// checkRemoved returns an error that lists the secrets which, according to the server, the person
+// may still decrypt.
+func (c *unshareCmd) checkRemoved(ctx context.Context, m removal) error {
+	secrets, err := c.loadAccess(ctx, m.pattern)
+	mayBeTheirs := func(a access) bool {
+		return a.CanDecrypt && (a.Fingerprint == "" || a.isAmong(m.keys) || m.isRedacted && !a.isAmong(m.identified))
+	}
+	left := map[string]grouping{}
+	for _, s := range secrets {
+		if !s.has(codeUnchecked) && !slices.ContainsFunc(s.Access, mayBeTheirs) || slices.Contains(m.refused, s.Namespace) {
+			continue
+		}
+		if left[s.Namespace] == nil {
+			left[s.Namespace] = grouping{}
+		}
+		advice := fmt.Sprintf(`a recipient must run "confman reseal %s"`, s.Namespace)
+		left[s.Namespace].add(cmp.Or(m.causes[[2]string{s.Namespace, s.Key}], advice), s.Key)
+	}
+	errs := []error{err}
+	for _, ns := range slices.Sorted(maps.Keys(left)) {
+		for _, line := range left[ns].lines("%[2]s: %[1]s") {
+			errs = append(errs, fmt.Errorf("%s: %s may still decrypt %s", ns, m.name, line))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// planNames removes the public keys from every entry of confman.names, including rules and "always".
+func (m *removal) planNames(r roster) {
+	if !r.user.caller().canEverywhere(reader) {
+		m.undone = append(m.undone, errors.New("your API key cannot read every namespace; ask an unrestricted admin to repeat this"))
+	}
+	m.reportSuspects(namesNamespace+"/"+alwaysRecipient, r.book.publicKeys(alwaysRecipient))
+	m.names = map[string][]string{}
+	for name := range r.book {
+		keys := r.book.publicKeys(name)
+		if rest := withoutStrings(keys, m.keys); len(rest) < len(keys) {
+			m.names[name] = rest
+		}
+	}
+	rules := slices.DeleteFunc(slices.Sorted(maps.Keys(m.names)), func(key string) bool { return !decidesRecipients(key) })
+	switch {
+	case len(rules) == 0 || r.book.rules() == nil:
+	case r.isUnrestrictedAdmin():
+		m.rules = new(r.book.withLists(m.names).index())
+	default:
+		maps.DeleteFunc(m.names, func(key string, _ []string) bool { return decidesRecipients(key) })
+		m.undone = append(m.undone, fmt.Errorf("only an unrestricted admin may remove the sharing rules %s", joinKeys(rules)))
+	}
+}
+
+// A revertedValues holds what a scheduled revert may restore.
+type revertedValues struct {
+	pendingRevert
+	// earlier maps each key that is still due to be reverted to its earlier values, newest first.
+	// Usually the first is restored, but a revert skips values that were temporary themselves.
+	earlier map[string][]*string
+}
+
+// loadRevertedValues returns the scheduled reverts in the namespaces that match a pattern.
+func (c *cli) loadRevertedValues(ctx context.Context, pattern string) (all []revertedValues, err error) {
+	reverts, err := c.listPendingReverts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, revert := range reverts {
+		if !splitPatterns(pattern).match(revert.Namespace) {
+			continue
+		}
+		values := revertedValues{revert, map[string][]*string{}}
+		for _, key := range revert.Keys {
+			events, err := c.loadListHistory(ctx, revert.Namespace, key)
+			if err != nil {
+				return nil, err
+			}
+			isOverwritten := len(events) > 0 && !slices.ContainsFunc(reverts, func(other pendingRevert) bool {
+				return other.Revision == events[0].Revision
+			})
+			if isOverwritten {
+				continue
+			}
+			values.earlier[key] = nil
+			for _, e := range events {
+				if e.Revision <= revert.Revision {
+					values.earlier[key] = append(values.earlier[key], e.OldValue)
+				}
+			}
+		}
+		all = append(all, values)
+	}
+	return all, nil
+}
+
+// planReverts deals with the scheduled reverts that could readmit the person. A revert skips the
+// keys that this removal changes. Otherwise it is canceled, but only if it does nothing else.
+func (m *removal) planReverts(reverts []revertedValues) {
+	for _, revert := range reverts {
+		due, certain, possible := 0, 0, 0
+		for key, values := range revert.earlier {
+			if m.changes(revert.Namespace, key) {
+				continue
+			}
+			due++
+			readmits := func(value *string) bool { return m.isReadmittedBy(revert.Namespace, key, value) }
+			switch i := slices.IndexFunc(values, readmits); {
+			case i == 0:
+				certain++
+			case i > 0 || values == nil: // without values, the history has been trimmed
+				possible++
+			case values[0] == nil:
+			case m.isSuspect(readLabel(*values[0])), isKeyList(revert.Namespace, key) && len(m.suspects(publicKeysIn(values[0]))) > 0:
+				possible++
+			}
+		}
+		switch {
+		case certain+possible == 0:
+		case certain == due:
+			m.cancel = append(m.cancel, revert.pendingRevert)
+		default:
+			m.undone = append(m.undone, fmt.Errorf(`%s: the revert of revision %d at %s may readmit %s; `+
+				`run "confman keep %[2]d", or "confman undo %[1]s %[2]d" and then this command again`,
+				revert.Namespace, revert.Revision, revert.localTime(), m.name))
+		}
+	}
+}
+
+// changes reports whether the removal changes a key. A write of its current value does not.
+func (m *removal) changes(ns, key string) bool {
+	if _, ok := m.names[key]; ok && ns == namesNamespace {
+		return true
+	}
+	return slices.ContainsFunc(m.plans, func(p reencryption) bool { return p.name == ns && p.changes(key) })
+}
+
+func (m *removal) isReadmittedBy(ns, key string, value *string) bool {
+	if value != nil && isEncrypted(*value) {
+		return readLabel(*value).mayInclude(m.keys)
+	}
+	return isKeyList(ns, key) && containsAny(publicKeysIn(value), m.keys)
+}
+
+// apply carries out a removal. A failure in one namespace does not stop the others.
+func (c *unshareCmd) apply(ctx context.Context, m removal, book addressBook) error {
+	errs := m.undone
+	for _, revert := range m.cancel {
+		if err := c.cancelRevert(ctx, fmt.Sprint(revert.Revision)); err != nil {
+			errs = append(errs, fmt.Errorf("%s: cannot cancel the revert of revision %d: %w", revert.Namespace, revert.Revision, err))
+		}
+	}
+	removeNames := func() {
+		if _, err := c.writeSettings(ctx, book.write(m.names)); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", namesNamespace, err))
+		}
+	}
+	if m.rules != nil { // first, because the leader checks the new secrets against the rules
+		removeNames()
+	}
+	for _, p := range m.plans {
+		errs = append(errs, c.applyReencryption(ctx, p))
+	}
+	if m.rules == nil && len(m.names) > 0 {
+		removeNames()
+	}
+	errs = append(errs, c.checkRemoved(ctx, m))
+	warnf(`%s may have kept these secrets, and can decrypt their old versions; rotate them ("confman secrets" lists them)`, m.name)
+	if err := errors.Join(errs...); err != nil {
+		return fmt.Errorf("%s is not completely removed:\n%w", m.name, err)
+	}
+	return nil
+}
