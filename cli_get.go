@@ -51,6 +51,19 @@ func (c *getCmd) check(args []string) (err error) {
 		return errors.New("separate namespaces with commas only, as in common,web")
 	case strings.Contains(args[0], "*"):
 		return errors.New(`wildcards are not supported; run "confman ls" to list namespaces`)
+	}
+	if err := cmp.Or(c.checkOutputFlags(hasKey), rejectKeyPath(args[0])); err != nil {
+		return err
+	}
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
+}
+
+// checkOutputFlags rejects the output flags that contradict each other, or the choice of one key.
+func (c *getCmd) checkOutputFlags(hasKey bool) error {
+	switch {
 	case slices.Contains([]string{"json", "yaml", "yml", "env", "dotenv"}, c.outFile):
 		return fmt.Errorf("-o takes a file, not a format; use -map for JSON, or -o ./%s", c.outFile)
 	case c.json && (c.hasFlag("own") || c.hasFlag("plain")):
@@ -66,13 +79,7 @@ func (c *getCmd) check(args []string) (err error) {
 	case c.showSource && (c.asMap || c.json || c.plain):
 		return errors.New("-where cannot be combined with -map, -json or -plain")
 	}
-	if err := rejectKeyPath(args[0]); err != nil {
-		return err
-	}
-	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
-		return err
-	}
-	return c.limits.check(c.refs)
+	return nil
 }
 
 func (c *getCmd) run(ctx context.Context, args []string) error {
