@@ -181,22 +181,13 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
-	asParsed := maps.Clone(file.values)
-	for name, v := range file.asWritten {
-		if old, ok := file.values[name]; ok && old != redactedValue && (selected.has(name) || isEncrypted(file.existing[name])) {
-			file.values[name], file.types[name] = v.Value, v.Type
-		}
-	}
+	asParsed := file.restoreAsWritten(selected)
 	replacements, plaintexts, err := classifySecrets(ns, file.values, file.existing, selected)
 	if err != nil {
 		return nil, err
 	}
-	for name, secret := range replacements {
-		typ, value := file.types[name], file.values[name]
-		if file.retypesSecrets && typ != "" && value != redactedValue && typ != cmp.Or(readLabel(secret).typ, "string") {
-			plaintexts[name] = value
-		}
-	}
+	maps.Copy(plaintexts, file.retypedSecrets(replacements))
+
 	oldList, list := file.existing[recipientsKey], strings.Join(splitRecipients(file.values[recipientsKey]), " ")
 	if list != file.values[recipientsKey] {
 		replacements[recipientsKey] = list // always stored with spaces as separators
@@ -218,23 +209,52 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if err != nil {
 		return nil, err
 	}
-	labels := map[string]label{}
-	for name, typ := range file.plaintextTypes(plaintexts) {
-		l := label{setAt: time.Now()}
-		if value, ok := plaintexts[name]; ok && isEncrypted(file.existing[name]) && secretEquals(file.existing[name], value) {
-			l = readLabel(file.existing[name]).reencrypted(ns, recipients.publicKeys()) // only its type or namespace changes
-		}
-		l.typ = typ
-		l.mustRotate = l.mustRotate || file.exposed.has(name, plaintexts[name]) || file.exposed.has(name, asParsed[name])
-		labels[name] = l
-	}
-	encrypted, err := recipients.encryptAll(plaintexts, labels)
+	encrypted, err := recipients.encryptAll(plaintexts, file.labels(recipients, plaintexts, asParsed))
 	if err != nil {
 		return nil, err
 	}
 	maps.Copy(replacements, encrypted)
 	warnf("%s: %s", recipients, joinKeys(slices.Sorted(maps.Keys(plaintexts))))
 	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
+}
+
+// restoreAsWritten gives the values that will be secrets the form that they have in the file. It
+// returns all values as they were parsed.
+func (f encryptedFile) restoreAsWritten(selected secretSelection) (asParsed map[string]string) {
+	asParsed = maps.Clone(f.values)
+	for name, v := range f.asWritten {
+		if old, ok := f.values[name]; ok && old != redactedValue && (selected.has(name) || isEncrypted(f.existing[name])) {
+			f.values[name], f.types[name] = v.Value, v.Type
+		}
+	}
+	return asParsed
+}
+
+// retypedSecrets returns the plaintexts of the unchanged secrets to which the file gives another type.
+func (f encryptedFile) retypedSecrets(unchanged map[string]string) map[string]string {
+	plaintexts := map[string]string{}
+	for name, secret := range unchanged {
+		typ, value := f.types[name], f.values[name]
+		if f.retypesSecrets && typ != "" && value != redactedValue && typ != cmp.Or(readLabel(secret).typ, "string") {
+			plaintexts[name] = value
+		}
+	}
+	return plaintexts
+}
+
+// labels returns the labels of new secrets. asParsed is the result of restoreAsWritten.
+func (f encryptedFile) labels(to recipientSet, plaintexts, asParsed map[string]string) map[string]label {
+	labels := map[string]label{}
+	for name, typ := range f.plaintextTypes(plaintexts) {
+		l := label{setAt: time.Now()}
+		if value, ok := plaintexts[name]; ok && isEncrypted(f.existing[name]) && secretEquals(f.existing[name], value) {
+			l = readLabel(f.existing[name]).reencrypted(to.ns, to.publicKeys()) // only its type or namespace changes
+		}
+		l.typ = typ
+		l.mustRotate = l.mustRotate || f.exposed.has(name, plaintexts[name]) || f.exposed.has(name, asParsed[name])
+		labels[name] = l
+	}
+	return labels
 }
 
 // plaintextTypes returns the types to record in new secrets, and warns about those that are lost.
@@ -345,23 +365,7 @@ func warnRecipientChange(ns, oldList, newList string) {
 // offerEncryption asks whether to encrypt the settings that look like passwords, before any node
 // sees them. It returns their names if the user agrees. If it cannot prompt, it prints a warning.
 func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (names []string, err error) {
-	lookups, revertsToPlaintext := 0, false
-	for _, name := range slices.Sorted(maps.Keys(file.values)) {
-		value, old := file.values[name], file.existing[name]
-		if value == old || isEncrypted(old) || redact(value) == redactedValue || selected.has(name) || name == recipientsKey {
-			continue
-		}
-		isPassword := looksLikePassword(name, value)
-		if key, isNew := file.newKeys[name]; isNew && !isPassword && value != "" && lookups < maxHistoryLookups {
-			lookups++
-			isPassword = c.wasSecret(ctx, ns, key)
-		}
-		if isPassword {
-			names = append(names, name)
-			revertsToPlaintext = revertsToPlaintext || old != "" && c.revert != "" // which a secret must not
-		}
-	}
-	if names == nil {
+	if names = c.findPasswords(ctx, file, ns, selected); names == nil {
 		return nil, nil
 	}
 	isRules, err := c.isRulesNamespace(ctx, file, ns)
@@ -369,7 +373,8 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	list := strings.Join(names, ", ")
-	if c.yes || !isInteractive() || revertsToPlaintext {
+	revertsToPlaintext := c.revert != "" && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
+	if c.yes || !isInteractive() || revertsToPlaintext { // a secret must never revert to plaintext
 		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, shellQuote(strings.Join(names, ",")))
 		return nil, nil
 	}
@@ -391,6 +396,27 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	return names, nil
+}
+
+// findPasswords returns the settings that a file would store as new plaintext, although they look
+// like passwords or used to be secrets.
+func (c *cli) findPasswords(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (names []string) {
+	lookups := 0
+	for _, name := range slices.Sorted(maps.Keys(file.values)) {
+		value, old := file.values[name], file.existing[name]
+		if value == old || isEncrypted(old) || redact(value) == redactedValue || selected.has(name) || name == recipientsKey {
+			continue
+		}
+		isPassword := looksLikePassword(name, value)
+		if key, isNew := file.newKeys[name]; isNew && !isPassword && value != "" && lookups < maxHistoryLookups {
+			lookups++
+			isPassword = c.wasSecret(ctx, ns, key)
+		}
+		if isPassword {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // maxHistoryLookups limits the requests that one write spends on wasSecret.
