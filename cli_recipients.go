@@ -262,17 +262,9 @@ func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error)
 // server's notes, it knows the history of the list, and covers secrets without a label. It fails if
 // checkRuleRemoval refuses the changes.
 func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []difference) error {
-	var lists, secrets []difference
 	var previewed []change
 	for _, d := range changes {
 		previewed = append(previewed, d.change())
-		switch {
-		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
-		case isEncrypted(d.To.Value):
-			secrets = append(secrets, d)
-		case isKeyList(w.ns, d.Key):
-			lists = append(lists, d)
-		}
 	}
 	if err := c.checkRuleRemoval(ctx, w.ns, previewed); err != nil {
 		return err
@@ -280,6 +272,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	if !w.isBatch() { // otherwise warnAboutRecipients sees the changes
 		warnDirectRuleChange(w.ns, previewed)
 	}
+	lists, secrets := restoredAccess(w, changes)
 	if lists == nil && secrets == nil {
 		return nil
 	}
@@ -297,25 +290,49 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 	} else if i := slices.IndexFunc(changes, isRecipientList); i >= 0 && changes[i].To != nil {
 		current = splitRecipients(changes[i].To.Value)
 	}
-	current = append(current, r.own...)
+	r.warnRestoredLists(w.ns, lists)
+	if secrets == nil {
+		return nil
+	}
+	history, err := c.loadListHistory(ctx, cmp.Or(w.from.ns, w.ns), recipientsKey)
+	if err != nil {
+		return err
+	}
+	r.warnRestoredSecrets(w.ns, secrets, recipients, append(current, r.own...), history)
+	return nil
+}
+
+// restoredAccess returns the lists of public keys and the ciphertexts that the server takes from
+// another namespace or revision for a write.
+func restoredAccess(w writeRequest, changes []difference) (lists, secrets []difference) {
+	for _, d := range changes {
+		switch {
+		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
+		case isEncrypted(d.To.Value):
+			secrets = append(secrets, d)
+		case isKeyList(w.ns, d.Key):
+			lists = append(lists, d)
+		}
+	}
+	return lists, secrets
+}
+
+// warnRestoredLists names the public keys that changes add to lists in ns.
+func (r roster) warnRestoredLists(ns string, lists []difference) {
 	for _, d := range lists {
 		added := splitRecipients(d.To.Value)
 		if d.From != nil {
 			added = withoutStrings(added, splitRecipients(d.From.Value))
 		}
 		if len(added) > 0 {
-			warnf("this adds %s to %s/%s", r.describeAll(added), w.ns, d.Key)
+			warnf("this adds %s to %s/%s", r.describeAll(added), ns, d.Key)
 		}
 	}
-	if secrets == nil {
-		return nil
-	}
+}
 
-	source := cmp.Or(w.from.ns, w.ns)
-	history, err := c.loadListHistory(ctx, source, recipientsKey)
-	if err != nil {
-		return err
-	}
+// warnRestoredSecrets names those who can decrypt ciphertexts without being among the current public
+// keys, and the recipients who cannot. history is that of the list where the ciphertexts come from.
+func (r roster) warnRestoredSecrets(ns string, secrets []difference, recipients recipientList, current []string, history listHistory) {
 	readmitted, excluded := grouping{}, grouping{}
 	for _, d := range secrets {
 		l := readLabel(d.To.Value)
@@ -337,9 +354,8 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 			readmitted.add("someone on a redacted recipient list may be able to", d.Key)
 		}
 	}
-	printNotes(readmitted.lines("%s decrypt %s after this change, without being a recipient of " + w.ns))
-	printNotes(excluded.lines(`%s cannot decrypt %s after this change, until a recipient runs "confman reseal ` + w.ns + `"`))
-	return nil
+	printNotes(readmitted.lines("%s decrypt %s after this change, without being a recipient of " + ns))
+	printNotes(excluded.lines(`%s cannot decrypt %s after this change, until a recipient runs "confman reseal ` + ns + `"`))
 }
 
 // foreignSecretNote explains that a secret is in a namespace other than the one in its label.
