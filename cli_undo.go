@@ -516,95 +516,138 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []
 	if err != nil {
 		return nil, err
 	}
-	predecessor, exposed := predecessors(target), exposedValues{}
-	for key, e := range target.entries {
-		exposed.add(key, e.Value)
-	}
+	s := newSecretCopy(w, recipients, target)
 	for _, d := range changes { // the source's plaintext is no more secret than the target's
-		exposed.add(cmp.Or(spellings[d.Key], d.Key), d.To.Value)
+		s.exposed.add(cmp.Or(spellings[d.Key], d.Key), d.To.Value)
 	}
-
-	patch, plaintexts, labels := map[string]*string{}, map[string]string{}, map[string]label{}
-	previous := map[string]entry{} // the secret whose recipients already have access
-	var replaced []string
+	predecessor := predecessors(target)
 	for _, d := range changes {
 		targetKey := cmp.Or(spellings[d.Key], d.Key)
-		old := predecessor(targetKey)
-		value, l := d.To.Value, readLabel(d.To.Value)
-		if !isEncrypted(value) && !isEncrypted(old.Value) {
-			continue
+		if err := s.add(d, targetKey, predecessor(targetKey)); err != nil {
+			return nil, err
 		}
-		if l.isForeign(w.from.ns) && l.ns != w.ns {
-			return nil, fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
-				d.Key, w.from.ns, l.ns)
-		}
-		if isEncrypted(old.Value) && targetKey != old.Key && targetKey != envName(old.Key) {
-			warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[4]s"`,
-				d.Key, old.Key, w.ns, shellArgs(old.Key))
-		} else if isEncrypted(old.Value) && old.Value != value {
-			replaced = append(replaced, old.Key)
-		}
-		source := old
-		if isEncrypted(value) {
-			if len(recipients.keys) == 0 || l.isForeign(w.from.ns) { // copied unchanged, with a note from the server
-				continue
-			}
-			if value, err = decryptSecret(value); err != nil {
-				if recipients.isManaged {
-					return nil, fmt.Errorf("nothing was changed: cannot re-encrypt %s for the sharing rules of %s: %w", d.Key, w.ns, err)
-				}
-				if recipients.initial == "" { // otherwise the target inherits the source's recipients
-					warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, w.ns, err)
-				}
-				continue
-			}
-			source = *d.To
-		}
-		if isEncrypted(old.Value) && !readLabel(old.Value).isForeign(w.ns) && secretEquals(old.Value, value) {
-			patch[d.Key] = nil
-			replaced = withoutStrings(replaced, []string{old.Key})
-			continue
-		}
-		if isEncrypted(d.To.Value) && !l.exists() {
-			warnf("%s", unlabelledNote(*d.To))
-		}
-		if l = l.reencrypted(w.ns, recipients.publicKeys()); !isEncrypted(d.To.Value) {
-			l.setAt = time.Now()
-		}
-		l.mustRotate = l.mustRotate || exposed.has(targetKey, value)
-		l.typ = cmp.Or(l.typ, d.To.Type)
-		plaintexts[d.Key], labels[d.Key], previous[d.Key] = value, l, source
 	}
-	encrypted, err := recipients.encryptAll(plaintexts, labels)
+	encrypted, err := recipients.encryptAll(s.plaintexts, s.labels)
 	if err != nil {
 		return nil, err
 	}
 	for key, value := range encrypted {
-		patch[key] = &value
+		s.patch[key] = &value
 	}
 
-	for _, key := range replaced {
+	for _, key := range s.replaced {
 		warnf("this replaces the secret %s in %s", key, w.ns)
 	}
-	if len(plaintexts) > 0 {
+	if len(s.plaintexts) > 0 {
 		warnf("%s", recipients)
 	}
-	if recipients.initial != "" {
+	return s.patch, c.warnCopyRecipients(ctx, w, changes, recipients, s.previous)
+}
+
+// A secretCopy collects what a copy does with each secret. Its maps are by the key in the source.
+type secretCopy struct {
+	from       string
+	recipients recipientSet // of the target
+	exposed    exposedValues
+
+	patch      map[string]*string // the result of secretsForCopy
+	plaintexts map[string]string  // to encrypt
+	labels     map[string]label
+	previous   map[string]entry // the secret whose recipients already have access
+	replaced   []string         // the target's secrets that get another value
+}
+
+func newSecretCopy(w writeRequest, recipients recipientSet, target namespaceData) *secretCopy {
+	s := &secretCopy{
+		from: w.from.ns, recipients: recipients, exposed: exposedValues{},
+		patch: map[string]*string{}, plaintexts: map[string]string{}, labels: map[string]label{}, previous: map[string]entry{},
+	}
+	for key, e := range target.entries {
+		s.exposed.add(key, e.Value)
+	}
+	return s
+}
+
+// add plans the copy of one setting to targetKey, where it takes the place of old.
+func (s *secretCopy) add(d difference, targetKey string, old entry) error {
+	to, l := s.recipients.ns, readLabel(d.To.Value)
+	isSecret, replacesSecret := isEncrypted(d.To.Value), isEncrypted(old.Value)
+	if !isSecret && !replacesSecret {
+		return nil
+	}
+	if l.isForeign(s.from) && l.ns != to {
+		return fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
+			d.Key, s.from, l.ns)
+	}
+	if replacesSecret && targetKey != old.Key && targetKey != envName(old.Key) {
+		warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[4]s"`,
+			d.Key, old.Key, to, shellArgs(old.Key))
+	} else if replacesSecret && old.Value != d.To.Value {
+		s.replaced = append(s.replaced, old.Key)
+	}
+	value, ok, err := s.plaintext(d)
+	if !ok {
+		return err
+	}
+	if replacesSecret && !readLabel(old.Value).isForeign(to) && secretEquals(old.Value, value) {
+		s.patch[d.Key] = nil
+		s.replaced = withoutStrings(s.replaced, []string{old.Key})
+		return nil
+	}
+
+	if isSecret && !l.exists() {
+		warnf("%s", unlabelledNote(*d.To))
+	}
+	l, previous := l.reencrypted(to, s.recipients.publicKeys()), *d.To
+	if !isSecret {
+		l.setAt, previous = time.Now(), old
+	}
+	l.mustRotate = l.mustRotate || s.exposed.has(targetKey, value)
+	l.typ = cmp.Or(l.typ, d.To.Type)
+	s.plaintexts[d.Key], s.labels[d.Key], s.previous[d.Key] = value, l, previous
+	return nil
+}
+
+// plaintext returns the value to encrypt for the target. If ok is false and there is no error, the
+// ciphertext is copied unchanged.
+func (s *secretCopy) plaintext(d difference) (value string, ok bool, err error) {
+	if !isEncrypted(d.To.Value) {
+		return d.To.Value, true, nil
+	}
+	to := s.recipients
+	if len(to.keys) == 0 || readLabel(d.To.Value).isForeign(s.from) { // the server adds a note
+		return "", false, nil
+	}
+	value, err = decryptSecret(d.To.Value)
+	switch {
+	case err == nil:
+		return value, true, nil
+	case to.isManaged:
+		return "", false, fmt.Errorf("nothing was changed: cannot re-encrypt %s for the sharing rules of %s: %w", d.Key, to.ns, err)
+	case to.initial == "": // otherwise the target inherits the source's recipients
+		warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, to.ns, err)
+	}
+	return "", false, nil
+}
+
+// warnCopyRecipients names those who gain access through a copy. previous is as in secretCopy.
+func (c *copyCmd) warnCopyRecipients(ctx context.Context, w writeRequest, changes []difference, to recipientSet, previous map[string]entry) error {
+	if to.initial != "" {
 		r, err := c.loadRoster(ctx)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		warnf("%s inherits the recipients %s", w.ns, r.describeAll(recipients.publicKeys()))
+		warnf("%s inherits the recipients %s", w.ns, r.describeAll(to.publicKeys()))
 	}
-	if recipients.isManaged {
-		recipients.warnGains(previous)
-		return patch, nil
+	if to.isManaged {
+		to.warnGains(previous)
+		return nil
 	}
 	listNS := w.ns
-	if recipients.initial != "" || w.keys != nil && slices.ContainsFunc(changes, isRecipientList) {
+	if to.initial != "" || w.keys != nil && slices.ContainsFunc(changes, isRecipientList) {
 		listNS = w.from.ns
 	}
-	return patch, c.warnNewRecipients(ctx, recipients.publicKeys(), listNS, previous)
+	return c.warnNewRecipients(ctx, to.publicKeys(), listNS, previous)
 }
 
 func isRecipientList(d difference) bool { return d.Key == recipientsKey }
