@@ -84,25 +84,12 @@ func (c *initCmd) check(args []string) error {
 // run generates the files for nodes at the given addresses. Without arguments it lists the
 // addresses of this machine.
 func (c *initCmd) run(_ context.Context, args []string) error {
-	isSeparator := func(r rune) bool { return r == ',' || r == ' ' }
-	addresses := strings.FieldsFunc(strings.Join(args, " "), isSeparator)
-	extraNames := strings.FieldsFunc(c.extraNames, isSeparator)
-	if c.kubernetes {
-		extraNames = append(extraNames, kubernetesServices...)
-		if len(addresses) == 0 {
-			addresses = kubernetesNodes
-		}
-	}
+	addresses, extraNames := c.hosts(args)
 	if len(addresses) == 0 {
 		return printLocalAddresses()
 	}
-	for _, address := range slices.Concat(addresses, extraNames) {
-		if _, _, err := net.SplitHostPort(address); err == nil || strings.Contains(address, "://") {
-			return usageErrorf("%s: omit the scheme and port; ports are set in the configuration file", address)
-		}
-		if err := validateHost(address); err != nil {
-			return usageErrorf(`%v; run "confman init" to list this machine's addresses`, err)
-		}
+	if err := checkHosts(slices.Concat(addresses, extraNames)); err != nil {
+		return err
 	}
 	trialDir, err := filepath.Abs("data") // where a server started in this directory has its data
 	if err != nil {
@@ -113,19 +100,9 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 		return err
 	}
 
-	oldText, err := os.ReadFile(configFileName)
-	if errors.Is(err, fs.ErrNotExist) {
-		oldText = c.initialConfig()
-	} else if err != nil {
-		return err
-	}
-	old, err := parseConfig(configFileName, oldText, "")
+	oldText, old, err := c.readConfig(dir)
 	if err != nil {
 		return err
-	}
-	if c.noTLS && old.Tls.Cert != "" {
-		return usageErrorf("%s already configures a certificate; remove its Tls section to use -http",
-			filepath.Join(dir, configFileName))
 	}
 	key := ""
 	if old.generatesAdminKey {
@@ -145,18 +122,9 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 	if old.Tls.Cert != "" && !fileExists(old.Tls.Cert) {
 		warnf("%s is missing, so a new CA will be created; all users must sign in again", old.Tls.Cert)
 	}
-	// Without -namespace, an existing certificate keeps its names: it may come from another CA.
-	if c.kubernetes && (c.namespace != "" || !fileExists(cfg.Tls.Cert)) {
-		extraNames = append(extraNames, c.serviceHost(), c.serviceHost()+".cluster.local")
-	}
-	var chain []*x509.Certificate
-	if cfg.Tls.Cert != "" {
-		if err := issueCertificate(cfg.Tls.Cert, cfg.Tls.Key, slices.Concat(cfg.addresses(), extraNames)); err != nil {
-			return err
-		}
-		if chain, err = readCertificates(cfg.Tls.Cert); err != nil {
-			return err
-		}
+	chain, err := c.updateCertificate(cfg, extraNames)
+	if err != nil {
+		return err
 	}
 	configChanged := !bytes.Equal(text, oldText)
 	if configChanged {
@@ -184,6 +152,66 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 		printMigrationSteps(trialDir, old.Cluster.NodeId)
 	}
 	return printFirstKey(cfg, first, key, chain)
+}
+
+// hosts returns the addresses of the nodes, and the other names for their certificate.
+func (c *initCmd) hosts(args []string) (addresses, extraNames []string) {
+	isSeparator := func(r rune) bool { return r == ',' || r == ' ' }
+	addresses = strings.FieldsFunc(strings.Join(args, " "), isSeparator)
+	extraNames = strings.FieldsFunc(c.extraNames, isSeparator)
+	if c.kubernetes {
+		extraNames = append(extraNames, kubernetesServices...)
+		if len(addresses) == 0 {
+			addresses = kubernetesNodes
+		}
+	}
+	return addresses, extraNames
+}
+
+// checkHosts returns a usage error unless each host is a bare name or IP address.
+func checkHosts(hosts []string) error {
+	for _, host := range hosts {
+		if _, _, err := net.SplitHostPort(host); err == nil || strings.Contains(host, "://") {
+			return usageErrorf("%s: omit the scheme and port; ports are set in the configuration file", host)
+		}
+		if err := validateHost(host); err != nil {
+			return usageErrorf(`%v; run "confman init" to list this machine's addresses`, err)
+		}
+	}
+	return nil
+}
+
+// readConfig returns the configuration in dir, the current directory, or else the initial one.
+func (c *initCmd) readConfig(dir string) (text []byte, cfg *config, err error) {
+	text, err = os.ReadFile(configFileName)
+	if errors.Is(err, fs.ErrNotExist) {
+		text = c.initialConfig()
+	} else if err != nil {
+		return nil, nil, err
+	}
+	if cfg, err = parseConfig(configFileName, text, ""); err != nil {
+		return nil, nil, err
+	}
+	if c.noTLS && cfg.Tls.Cert != "" {
+		return nil, nil, usageErrorf("%s already configures a certificate; remove its Tls section to use -http",
+			filepath.Join(dir, configFileName))
+	}
+	return text, cfg, nil
+}
+
+// updateCertificate issues or renews the certificate that cfg names, if any, and returns its chain.
+func (c *initCmd) updateCertificate(cfg *config, extraNames []string) ([]*x509.Certificate, error) {
+	if cfg.Tls.Cert == "" {
+		return nil, nil
+	}
+	// Without -namespace, an existing certificate keeps its names: it may come from another CA.
+	if c.kubernetes && (c.namespace != "" || !fileExists(cfg.Tls.Cert)) {
+		extraNames = append(extraNames, c.serviceHost(), c.serviceHost()+".cluster.local")
+	}
+	if err := issueCertificate(cfg.Tls.Cert, cfg.Tls.Key, slices.Concat(cfg.addresses(), extraNames)); err != nil {
+		return nil, err
+	}
+	return readCertificates(cfg.Tls.Cert)
 }
 
 // enterConfigDir changes to the configuration's directory, because paths in the file are relative
@@ -269,10 +297,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	if err != nil {
 		return nil, err
 	}
-	var edits []configEdit
-	set := func(value string, path ...string) {
-		edits = append(edits, configEdit{configPointer(doc, path...), value})
-	}
+	e := configEditor{doc: doc}
 
 	nodes := slices.Clone(cfg.Cluster.Nodes)
 	loopbackOnly := len(nodes) == 1 && isLoopback(nodes[0].Address)
@@ -281,16 +306,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 		if hasData && local < 0 && len(addresses) > 1 {
 			return nil, usageErrorf("the server on this machine has data; include its address, or run init in another directory")
 		}
-		keepsData := hasData || hasTrialData
-		nodes[0].Address = addresses[0]
-		if keepsData && local >= 0 {
-			nodes[0].Address = addresses[local]
-		}
-		if !keepsData && nodes[0].Id == "node1" { // the default ID, which the user did not choose
-			nodes[0].Id = newNodeID(nil, addresses[0])
-			set(strconv.Quote(nodes[0].Id), "Cluster", "Nodes", "0", "Id")
-		}
-		set(strconv.Quote(nodes[0].Address), "Cluster", "Nodes", "0", "Address")
+		nodes[0] = e.moveFirstNode(nodes[0], addresses, local, hasData || hasTrialData)
 	}
 	for _, address := range addresses {
 		if slices.ContainsFunc(nodes, func(n nodeConfig) bool { return strings.EqualFold(n.Address, address) }) {
@@ -298,7 +314,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 		}
 		n := nodeConfig{newNodeID(nodes, address), address, nodes[0].ApiPort, nodes[0].RaftPort}
 		nodes = append(nodes, n)
-		set(formatNodeConfig(n), "Cluster", "Nodes", "-")
+		e.set(formatNodeConfig(n), "Cluster", "Nodes", "-")
 	}
 
 	// A node cannot always listen on its advertised address: a hostname may resolve to 127.0.1.1 on
@@ -306,35 +322,69 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	hasHostname := slices.ContainsFunc(addresses, func(a string) bool { return net.ParseIP(a) == nil })
 	behindNAT := loopbackOnly && local < 0
 	if cfg.Cluster.Listen == "" && (hasHostname || behindNAT) {
-		set(`"0.0.0.0"`, "Cluster", "Listen")
+		e.set(`"0.0.0.0"`, "Cluster", "Listen")
 	}
 	if hasData && len(nodes) > 1 && !cfg.Cluster.Join {
-		set("true", "Cluster", "Join")
+		e.set("true", "Cluster", "Join")
 	}
 	hasSecret := cfg.Cluster.Secret != nil || cfg.Cluster.Secrets != nil
 	if len(cfg.Cluster.Nodes) == 1 && !hasSecret {
-		set(strconv.Quote(base64.StdEncoding.EncodeToString(random256())), "Cluster", "Secret")
+		e.set(strconv.Quote(base64.StdEncoding.EncodeToString(random256())), "Cluster", "Secret")
 	}
 	if loopbackOnly && cfg.Tls.Cert == "" && !c.noTLS {
-		set(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
+		e.set(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
 	}
 	if key != "" {
-		row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, digestPrefix, sha256.Sum256([]byte(key)))
-		keys := "[\n    " + row + "\n  ]"
-		auth := doc.Find(configPointer(doc, "Auth"))
-		if auth == nil || len(auth.Value.(*hujson.Object).Members) == 0 {
-			set(`{"ApiKeys": `+keys+"}", "Auth")
-		} else {
-			set(keys, "Auth", "ApiKeys")
-		}
+		e.addFirstKey(key)
 	}
+	return e.finish()
+}
 
-	for _, edit := range edits {
-		if err := edit.apply(&doc); err != nil {
+// A configEditor collects edits to a configuration file. Their paths refer to the original document.
+type configEditor struct {
+	doc   hujson.Value
+	edits []configEdit
+}
+
+func (e *configEditor) set(value string, path ...string) {
+	e.edits = append(e.edits, configEdit{configPointer(e.doc, path...), value})
+}
+
+// moveFirstNode gives the first node one of the addresses, and returns it. A node that keeps its
+// data also keeps its ID, and takes the address of this machine, whose index is local or else -1.
+func (e *configEditor) moveFirstNode(n nodeConfig, addresses []string, local int, keepsData bool) nodeConfig {
+	n.Address = addresses[0]
+	if keepsData && local >= 0 {
+		n.Address = addresses[local]
+	}
+	if !keepsData && n.Id == "node1" { // the default ID, which the user did not choose
+		n.Id = newNodeID(nil, addresses[0])
+		e.set(strconv.Quote(n.Id), "Cluster", "Nodes", "0", "Id")
+	}
+	e.set(strconv.Quote(n.Address), "Cluster", "Nodes", "0", "Address")
+	return n
+}
+
+// addFirstKey makes key the only API key, with the role admin.
+func (e *configEditor) addFirstKey(key string) {
+	row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, digestPrefix, sha256.Sum256([]byte(key)))
+	keys := "[\n    " + row + "\n  ]"
+	auth := e.doc.Find(configPointer(e.doc, "Auth"))
+	if auth == nil || len(auth.Value.(*hujson.Object).Members) == 0 {
+		e.set(`{"ApiKeys": `+keys+"}", "Auth")
+	} else {
+		e.set(keys, "Auth", "ApiKeys")
+	}
+}
+
+// finish applies the edits and returns the new file.
+func (e *configEditor) finish() ([]byte, error) {
+	for _, edit := range e.edits {
+		if err := edit.apply(&e.doc); err != nil {
 			return nil, err
 		}
 	}
-	return doc.Pack(), nil
+	return e.doc.Pack(), nil
 }
 
 // A configEdit sets the field at a JSON pointer to a JSON value.
