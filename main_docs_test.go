@@ -4,12 +4,12 @@
 package main
 
 import (
-	"go/token"
-	"go/ast"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"go/ast"
+	"go/token"
 	"net/http"
 	"os"
 	"os/exec"
@@ -230,12 +230,12 @@ func TestOneWayIsTaught(t *testing.T) {
 	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
 	// These are about a namespace that has a list, or repeat the form that the user chose.
 	exceptions := map[string][]string{
-		"cli_recipients.go": {"share %[1]s NAME %[3]s"},
-		"cli_share.go": {"share %s %s age1..."},
+		"cli_recipients.go":  {"share %[1]s NAME %[3]s"},
+		"cli_share.go":       {"share %s %s age1..."},
 		"cli_share_rules.go": {"unshare %s %s"},
-		"cli_unshare.go": {"unshare %s %s"},
-		"secret_sharing.go": {"unshare %[3]s NAME"},
-		"docs/secrets.md":   {"share tools ana $ANA -y", "unshare tools ana"},
+		"cli_unshare.go":     {"unshare %s %s"},
+		"secret_sharing.go":  {"unshare %[3]s NAME"},
+		"docs/secrets.md":    {"share tools ana $ANA -y", "unshare tools ana"},
 	}
 	check := func(file, content string) {
 		for _, m := range commandLine.FindAllStringSubmatch(strings.ReplaceAll(content, "\\\n", ""), -1) {
@@ -245,7 +245,7 @@ func TestOneWayIsTaught(t *testing.T) {
 			if m[1] == "run" {
 				ok = args == "-h" || strings.Contains(args, "-once") || strings.Contains(args, "-rolling")
 			} else if !ok {
-				ok = slices.Contains(words, "-always") || m[1] == "unshare" && words[0] == "'*'"
+				ok = strings.Contains(args, "-always") || m[1] == "unshare" && words[0] == "'*'"
 			}
 			if !ok {
 				t.Errorf("%s: %q does not teach the recommended way", file, m[0])
