@@ -225,6 +225,38 @@ func TestWritePathIsIndependent(t *testing.T) {
 	}
 }
 
+// TestComplexity checks that no function outside the tests has a cyclomatic complexity over 25.
+func TestComplexity(t *testing.T) {
+	t.Parallel()
+	inspectSource(t, func(file string, decl ast.Decl) {
+		f, ok := decl.(*ast.FuncDecl)
+		if !ok {
+			return
+		}
+		paths := 1
+		ast.Inspect(f, func(node ast.Node) bool {
+			isBranch := false
+			switch n := node.(type) {
+			case *ast.IfStmt, *ast.ForStmt, *ast.RangeStmt:
+				isBranch = true
+			case *ast.CaseClause:
+				isBranch = n.List != nil
+			case *ast.CommClause:
+				isBranch = n.Comm != nil
+			case *ast.BinaryExpr:
+				isBranch = n.Op == token.LAND || n.Op == token.LOR
+			}
+			if isBranch {
+				paths++
+			}
+			return true
+		})
+		if paths > 25 {
+			t.Errorf("%s: %s has a cyclomatic complexity of %d; split it", file, f.Name, paths)
+		}
+	}, "*.go")
+}
+
 // TestConsoleLineLength checks that the source of the web UI stays within 120 columns.
 func TestConsoleLineLength(t *testing.T) {
 	names, _ := fs.Glob(uiFiles, "console/*")
