@@ -654,7 +654,7 @@ func TestConcurrentKeySet(t *testing.T) {
 // TestConcurrentBatchedUndo checks that a restore in several writes stops at a write in between.
 func TestConcurrentBatchedUndo(t *testing.T) {
 	t.Parallel()
-	n, ns := startCluster(t, 1).nodes[0], "web"
+	n, ns := startCluster(t, 1, stableLeader).nodes[0], "web" // a full batch can take many seconds
 	n.put(t, ns, "z", "old")
 	past := fmt.Sprint(ns, "@", n.lastEvent(t, ns).Revision)
 	values := map[string]string{}
@@ -662,12 +662,12 @@ func TestConcurrentBatchedUndo(t *testing.T) {
 		values[fmt.Sprint(i)] = ""
 	}
 	body, _ := json.Marshal(values)
-	n.request(t, http.MethodPatch, "/api/v1/config/"+ns, string(body))
+	n.patch(t, ns, string(body))
 	n.put(t, ns, "z", "new")
+	before := n.lastEvent(t, ns).Revision
 
-	var writes atomic.Int32
 	proxy := newWriteProxy(t, n, func() {
-		if writes.Add(1) == 2 {
+		if n.lastEvent(t, ns).Revision == before+1 { // the first batch may have taken several attempts
 			n.put(t, ns, "z", "concurrent")
 		}
 	})
