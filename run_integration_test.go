@@ -1162,7 +1162,7 @@ type rollingFleet struct {
 }
 
 // startRollingFleet starts the instances, spread over the nodes, and a client that keeps using them.
-func startRollingFleet(t *testing.T, c *cluster, ns string) *rollingFleet {
+func startRollingFleet(t *testing.T, c *cluster, ns string, healthy time.Duration) *rollingFleet {
 	f := &rollingFleet{}
 	exe, _ := os.Executable()
 	for i := range 4 {
@@ -1170,7 +1170,7 @@ func startRollingFleet(t *testing.T, c *cluster, ns string) *rollingFleet {
 		s := newShell(t, adminKey, slices.Concat(c.nodes[i%3:], c.nodes[:i%3])...)
 		s.env = append(s.env, "HOME="+s.dir)
 		f.addrs = append(f.addrs, addr)
-		f.instances = append(f.instances, s.startService("-rolling", "-probe", "http://"+addr, "-healthy", "3s", ns, "--",
+		f.instances = append(f.instances, s.startService("-rolling", "-probe", "http://"+addr, "-healthy", healthy.String(), ns, "--",
 			"sh", "-c", `echo "$LEVEL" >>notes; sleep 0.5; exec "$0" "$@"`, exe, webProgram, addr))
 	}
 	newShell(t, adminKey, c.nodes...).waitForPrograms(ns, `(?s)(\d +running .*){4}`)
@@ -1210,44 +1210,59 @@ func TestRollingUpdate(t *testing.T) {
 	}{{"2", false}, {"2", true}, {"sick", false}, {"sick", true}} {
 		t.Run(fmt.Sprintf("LEVEL=%s,killLeader=%v", test.level, test.killLeader), func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, 3)
-			leader := c.leader()
-			leader.put(t, "shop", "LEVEL", "1")
-			f, s := startRollingFleet(t, c, "shop"), newShell(t, adminKey, c.nodes...)
-
-			var code int
-			var stdout, stderr string
-			var command sync.WaitGroup
-			command.Go(func() {
-				code, stdout, stderr = s.run("", "set", "shop", "LEVEL="+test.level, "-wait", "3m", "-rollback")
-			})
-			if test.killLeader {
-				eventually(t, waitTimeout, func() error {
-					if f.starts()[3] == "1" {
-						return errors.New("no instance has taken the change")
-					}
-					return nil
-				})
-				c.leader().kill()
-			}
-			command.Wait()
-
-			wantCode, wantOutput, wantStarts := 0, "4 of 4 programs up to date", []string{"1 2", "1 2", "1 2", "1 2"}
-			if test.level == "sick" {
-				wantCode, wantOutput, wantStarts = 1, "HTTP status 500; rolled back in", []string{"1", "1", "1", "1 sick 1"}
-			}
-			if code != wantCode || !strings.Contains(stdout+stderr, wantOutput) {
-				t.Errorf("got status %d, %q, %q; want %d and %q", code, stdout, stderr, wantCode, wantOutput)
-			}
-			s.waitForPrograms("shop", fmt.Sprintf(`(?s)(shop@%d +running .*){4}`, c.leader().lastEvent(t, "shop").Revision))
-			if got := f.starts(); !slices.Equal(got, wantStarts) {
-				t.Errorf("got starts %q, want %q", got, wantStarts)
-			}
-			if got := f.fewestUp.Load(); got != 3 {
-				t.Errorf("at worst %d instances were up, want 3", got)
+			// An application that takes longer than -healthy to start rightly fails its rollout.
+			for healthy := 3 * time.Second; !checkRollingUpdate(t, test.level, test.killLeader, healthy); healthy *= 3 {
+				if healthy > 10*time.Second {
+					t.Fatalf("the application did not listen within %v", healthy)
+				}
 			}
 		})
 	}
+}
+
+// checkRollingUpdate rolls out one value of LEVEL. It returns false if the application was too slow
+// for that value of -healthy.
+func checkRollingUpdate(t *testing.T, level string, killLeader bool, healthy time.Duration) (ok bool) {
+	c := startCluster(t, 3)
+	leader := c.leader()
+	leader.put(t, "shop", "LEVEL", "1")
+	f, s := startRollingFleet(t, c, "shop", healthy), newShell(t, adminKey, c.nodes...)
+
+	var code int
+	var stdout, stderr string
+	var command sync.WaitGroup
+	command.Go(func() {
+		code, stdout, stderr = s.run("", "set", "shop", "LEVEL="+level, "-wait", "3m", "-rollback")
+	})
+	if killLeader {
+		eventually(t, waitTimeout, func() error {
+			if f.starts()[3] == "1" {
+				return errors.New("no instance has taken the change")
+			}
+			return nil
+		})
+		c.leader().kill()
+	}
+	command.Wait()
+	if strings.Contains(stderr, "-probe failed: connect: connection refused") {
+		return false
+	}
+
+	wantCode, wantOutput, wantStarts := 0, "4 of 4 programs up to date", []string{"1 2", "1 2", "1 2", "1 2"}
+	if level == "sick" {
+		wantCode, wantOutput, wantStarts = 1, "HTTP status 500; rolled back in", []string{"1", "1", "1", "1 sick 1"}
+	}
+	if code != wantCode || !strings.Contains(stdout+stderr, wantOutput) {
+		t.Errorf("got status %d, %q, %q; want %d and %q", code, stdout, stderr, wantCode, wantOutput)
+	}
+	s.waitForPrograms("shop", fmt.Sprintf(`(?s)(shop@%d +running .*){4}`, c.leader().lastEvent(t, "shop").Revision))
+	if got := f.starts(); !slices.Equal(got, wantStarts) {
+		t.Errorf("got starts %q, want %q", got, wantStarts)
+	}
+	if got := f.fewestUp.Load(); got != 3 {
+		t.Errorf("at worst %d instances were up, want 3", got)
+	}
+	return true
 }
 
 // TestRunNginx follows the manual's recipe with a real nginx.
