@@ -2413,7 +2413,16 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	n.put(t, ns, recipientsKey, "age1typo")
 	edit("API_TOKEN", "hunter5")
 	p.press("Ctrl+Enter")
-	p.waitText(recipientsKey, ".editor .callout.danger")
+	p.waitFor(`$('dialog').open || document.querySelector('.editor .callout.danger')`)
+	if p.evalString(`$('dialog').open`) == "true" { // the review does not wait for a slow dry run
+		p.waitReview()
+		p.waitFor(`!$('save').disabled`)
+		p.press("Ctrl+Enter")
+		p.waitText(recipientsKey, "#dialog-status")
+		p.closeDialog()
+	} else {
+		p.waitText(recipientsKey, ".editor .callout.danger")
+	}
 	p.click("Discard")
 
 	// A link cannot smuggle another path or a query into a request.
