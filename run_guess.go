@@ -49,9 +49,6 @@ func newJobDetector(in *instance, notices *noticeQueue) *jobDetector {
 		if err != nil && d.reason == "" { // running a job twice is worse than not restarting a service
 			d.reason = "has an input pipe or socket that cannot be watched"
 		}
-		if d.reason == "" && d.inputArrived() { // so that the first announcement is right
-			d.reason = "reads its input"
-		}
 	}
 	return d
 }
@@ -93,8 +90,12 @@ func (d *jobDetector) announce() {
 		return
 	}
 	guess := "a service, which a change restarts"
-	if d.isJob() {
-		guess = "a job that ignores changes, because it " + d.reason
+	reason := d.reason
+	if reason == "" && d.inputArrived != nil && d.inputArrived() { // as check will find once a child has started
+		reason = "reads its input"
+	}
+	if reason != "" {
+		guess = "a job that ignores changes, because it " + reason
 	}
 	if guess != d.announced {
 		d.announced = guess

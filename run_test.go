@@ -524,6 +524,35 @@ func TestRunVariableNames(t *testing.T) {
 	}
 }
 
+// TestRunGuessNeedsChild checks that waiting input does not make a job of a command that has not
+// started, which would deny it its previous settings.
+func TestRunGuessNeedsChild(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-unstarted"
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, adminKey, n)
+	s.env = append(s.env, "HOME="+s.dir)
+	args := []string{ns, "--", "sh", "-c", `[ -n "$QUIT" ] || exec sleep 600`}
+	svc := s.startService(append([]string{"-healthy", "100ms"}, args...)...)
+	s.waitForPrograms(ns, "running")
+	svc.cmd.Process.Signal(syscall.SIGTERM)
+	svc.cmd.Wait()
+	n.put(t, ns, "PATH", "/nonexistent")
+
+	stdin, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stdin.Close()
+	w.WriteString("input")
+	w.Close()
+	cmd := s.command(append([]string{"run"}, args...)...)
+	cmd.Dir, cmd.Stdin, cmd.Env = svc.cmd.Dir, stdin, append(cmd.Env, "QUIT=1")
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "using the previous settings") {
+		t.Errorf("got %v and %q, want a start with the previous settings", err, out)
+	}
+}
+
 // TestRunAnnouncesGuess checks that run says what it has guessed, and only if it had to.
 func TestRunAnnouncesGuess(t *testing.T) {
 	t.Parallel()
