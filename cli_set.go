@@ -81,6 +81,11 @@ func (c *setCmd) check(args []string) error {
 			return err
 		}
 	}
+	for _, f := range c.files {
+		if !strings.Contains(f, "=") {
+			return errors.New("-f takes KEY=FILE; to import a whole file, use \"confman import\"")
+		}
+	}
 	for i, setting := range settings {
 		// Errors do not echo the argument, which may be a password.
 		key, _, hasValue := strings.Cut(setting, "=")
@@ -89,11 +94,6 @@ func (c *setCmd) check(args []string) error {
 		}
 		if key != strings.TrimSpace(key) {
 			return fmt.Errorf("argument %d has spaces around its key", i+2)
-		}
-	}
-	for _, f := range c.files {
-		if !strings.Contains(f, "=") {
-			return errors.New("-f takes KEY=FILE; to import a whole file, use \"confman import\"")
 		}
 	}
 	return rejectPast(ns)
@@ -105,7 +105,7 @@ func bareKeyAdvice(settings []string, i int) string {
 	case i > 0 && strings.HasSuffix(settings[i-1], "="):
 		return "remove the space after the equals sign"
 	case i > 0:
-		return "quote values that contain spaces"
+		return "join each key to its value with an equals sign, and quote values that contain spaces"
 	case len(settings) > 1:
 		return "join each key to its value with an equals sign and no spaces"
 	case looksLikeFile(settings[0]):
@@ -443,12 +443,15 @@ func explainRename(before, after map[string]string, err error) error {
 	if !ok || len(dropped) == 0 {
 		return err
 	}
-	old := "OLD-KEY"
+	old, flags := "OLD-KEY", "-secret"
 	if len(dropped) == 1 {
 		old = shellArgs(dropped[0])
+		if typ := readLabel(before[dropped[0]]).typ; typ != "" && typ != "string" {
+			flags = "-type " + shellQuote(typ) + " -secret"
+		}
 	}
-	return fmt.Errorf(`edit cannot rename a secret; run "confman get %[1]s %[2]s | confman set %[1]s -secret %[3]s", then "confman rm %[1]s %[2]s"`,
-		renamed.ns, old, shellArgs(renamed.name))
+	return fmt.Errorf(`edit cannot rename a secret; run "confman get %[1]s %[2]s | confman set %[1]s %[4]s %[3]s", then "confman rm %[1]s %[2]s"`,
+		renamed.ns, old, shellArgs(renamed.name), flags)
 }
 
 // draftsDir returns the directory for files that are being edited. Each draft has a private

@@ -234,7 +234,7 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern, name string, key
 	for _, n := range namespaces {
 		isNamed := slices.Contains(splitPatterns(pattern), n.name)
 		if n.sharing.Managed && (isNamed || !containsAll(n.sharing.publicKeys(), keys)) {
-			return nil, nil, n.errManaged("share", name, nil)
+			return nil, nil, n.errManaged("share", nil, append([]string{name}, withoutStrings(keys, r.book.publicKeys(name))...)...)
 		}
 		if !isNamed && (n.sharing.Managed || n.isSharedWith(keys)) {
 			continue

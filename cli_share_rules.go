@@ -61,8 +61,8 @@ func (c *cli) checkRuleRemoval(ctx context.Context, ns string, changes []change)
 }
 
 // errManaged explains why share or unshare cannot change a managed namespace. It names the rules
-// that list one of the public keys, or else all of them.
-func (n secretNamespace) errManaged(command, name string, keys []string) error {
+// that list one of the public keys, or else all of them. args follow the pattern in the advice.
+func (n secretNamespace) errManaged(command string, keys []string, args ...string) error {
 	var all, listing []string
 	for _, r := range n.sharing.Recipients {
 		if all = append(all, r.Rules...); slices.Contains(keys, r.PublicKey) {
@@ -73,7 +73,7 @@ func (n secretNamespace) errManaged(command, name string, keys []string) error {
 		listing = withoutStrings(all, []string{"*"})
 	}
 	return fmt.Errorf(`sharing rules decide the recipients of %s; an unrestricted admin can run "confman %s -always %s %s"`,
-		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellArgs(name))
+		n.name, command, shellQuote(strings.Join(uniqueStrings(listing), ",")), shellArgs(args...))
 }
 
 var errRulesNeedAdmin = errors.New("only an admin of all namespaces may change sharing rules")

@@ -805,8 +805,8 @@ func (c *redactCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	c.printNewNotes(preview.Notes...)
-	question := fmt.Sprintf("Permanently remove every past value of %s in %s (%d audit event(s))?",
-		key, ns, uint64(preview.Events)+preview.Remaining)
+	question := fmt.Sprintf("Permanently remove every past value of %s in %s (%s)?",
+		key, ns, countOf(preview.Events+int(preview.Remaining), "audit event"))
 	if err := c.confirmChanges(ns, question); err != nil {
 		return err
 	}

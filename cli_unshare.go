@@ -293,7 +293,7 @@ func (c *unshareCmd) planManagedRemoval(ctx context.Context, r roster, m *remova
 	case !isRecipient && !hasSecrets && !(m.everywhere && n.isListed(m.keys)): // the list applies if the last rule is deleted
 		return nil
 	case isRecipient && m.rules == nil:
-		m.undone = append(m.undone, n.errManaged("unshare", m.name, m.keys))
+		m.undone = append(m.undone, n.errManaged("unshare", m.keys, m.name))
 		m.refused = append(m.refused, n.name)
 		return nil
 	case isRecipient:

@@ -153,6 +153,8 @@ func (c *runCmd) chooseMode(hasCommand bool) error {
 func (c *runCmd) checkFileFlags(hasCommand bool) error {
 	noSignal := strings.EqualFold(c.signal, "none")
 	switch {
+	case c.delivery.files == nil && !hasCommand && (c.hasFlag("once") || c.hasFlag("rolling")):
+		return errors.New("missing command; write it after the namespace and --")
 	case c.delivery.files == nil && !hasCommand:
 		return errors.New("missing command after the namespace; " + modeHint)
 	case c.delivery.files == nil && noSignal:
