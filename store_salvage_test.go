@@ -203,6 +203,10 @@ func TestDamagedRaftFilesSpareState(t *testing.T) {
 		}
 	}
 
+	// The calls below run in this process, whose forks share a lock until they exec. Without the lock
+	// file, one call cannot appear to be still running during the next.
+	os.Remove(filepath.Join(n.data, "lock"))
+
 	// Salvage replaces an earlier backup or an empty file, and nothing else.
 	file := filepath.Join(t.TempDir(), "backup")
 	for content, mayReplace := range map[string]bool{"": true, text(t, origin.backup(t, "").file): true, text(t, c.config): false, "\n": false} {
