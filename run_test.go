@@ -529,10 +529,13 @@ func TestRunVariableNames(t *testing.T) {
 func TestRunGuessNeedsChild(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "run-unstarted"
-	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, n)
 	s.env = append(s.env, "HOME="+s.dir)
-	args := []string{ns, "--", "sh", "-c", `[ -n "$QUIT" ] || exec sleep 600`}
+	if err := os.Symlink("/bin/sh", filepath.Join(s.dir, "unstarted")); err != nil {
+		t.Fatal(err)
+	}
+	n.put(t, ns, "PATH", s.dir+":"+os.Getenv("PATH"))
+	args := []string{ns, "--", "unstarted", "-c", `[ -n "$QUIT" ] || exec sleep 600`}
 	svc := s.startService(append([]string{"-healthy", "100ms"}, args...)...)
 	s.waitForPrograms(ns, "running")
 	svc.cmd.Process.Signal(syscall.SIGTERM)
