@@ -52,6 +52,7 @@ func TestSalvageMode(t *testing.T) {
 	n, name := startCluster(t, 1).nodes[0], filepath.Join(t.TempDir(), "backup")
 	n.put(t, "app", "k", "v")
 	n.stop()
+	os.Remove(filepath.Join(n.data, "lock")) // a fork of this process could hold it after the first call
 	for range 2 {
 		if err := salvage(n.data, name, io.Discard); err != nil {
 			t.Fatal(err)
