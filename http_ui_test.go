@@ -2413,7 +2413,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	n.put(t, ns, recipientsKey, "age1typo")
 	edit("API_TOKEN", "hunter5")
 	p.press("Ctrl+Enter")
-	p.waitFor(`$('dialog').open || document.querySelector('.editor .callout.danger')`)
+	p.waitFor(`$('dialog').open || document.querySelector('.editor .callout.danger') !== null`)
 	if p.evalString(`$('dialog').open`) == "true" { // the review does not wait for a slow dry run
 		p.waitReview()
 		p.waitFor(`!$('save').disabled`)
