@@ -655,6 +655,7 @@ func TestConsoleRollingGroups(t *testing.T) {
 	p.waitText("It was rolled back in", "#outcomes")
 	p.waitText("This setting does not exist", "#panel")
 	p.click("Dismiss outcome")
+	p.waitFor(`!$('failures')`) // until the next poll, the notice of that failure looks like the one below
 
 	// A failure that starts elsewhere names only the revisions that each user can read.
 	newShell(t, adminKey, n).waitForPrograms("as-reader", `(?s)running.*running`)
