@@ -412,7 +412,7 @@ const (
 )
 
 // A stableCode identifies a note or a problem, so that clients need not parse its text. Codes are frozen,
-// and listed in docs/api.md.
+// and listed in docs/reference/api.md.
 type stableCode string
 
 // Codes of notes.

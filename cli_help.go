@@ -15,7 +15,7 @@ import (
 // printOverview prints "confman -h": every command by group, and then the server's flags.
 func printOverview(serverFlags *flag.FlagSet) {
 	fmt.Print(`Confman is a self-hosted configuration and secrets service that can try each change on one
-instance of your application, and roll it back if its health check fails.
+instance per group, such as web or workers, and roll it back if a health check fails.
 
 Usage: confman COMMAND [ARG...]
        confman [server flags]

@@ -1,6 +1,6 @@
 // This file serves Consul's KV API, in which a key is /v1/kv/NAMESPACE/KEY. It only translates
-// requests and keeps no state. Its routes are in server.routes; docs/consul.md lists what is
-// supported.
+// requests and keeps no state. Its routes are in server.routes; docs/reference/consul.md lists
+// what is supported.
 
 package main
 

@@ -28,8 +28,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// nativeRoutes returns all routes except Consul's, which docs/consul.md and http_consul_test.go
-// cover.
+// nativeRoutes returns all routes except Consul's, which docs/reference/consul.md and
+// http_consul_test.go cover.
 func nativeRoutes() []route {
 	return slices.DeleteFunc(new(server).routes(), func(rt route) bool {
 		return strings.HasPrefix(rt.pattern, consulPrefix)

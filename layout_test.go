@@ -76,7 +76,7 @@ func TestStoreIsIndependent(t *testing.T) {
 	}, "*.go")
 }
 
-// families lists the prefixes of the source files. docs/contributing.md describes them.
+// families lists the prefixes of the source files. CONTRIBUTING.md describes them.
 var families = strings.Fields("main config api raft fsm store audit auth http write rollout secret format client cli run os")
 
 // familyOf returns the prefix of a file's name.
@@ -100,8 +100,8 @@ func TestFamilies(t *testing.T) {
 		if !strings.Contains(strings.ReplaceAll(head, "\n// ", " "), "may use") {
 			t.Errorf("the comment at the top of %s.go does not say what the family may use", family)
 		}
-		if !strings.Contains(text(t, "docs/contributing.md"), "\n| `"+family+"` |") {
-			t.Errorf("docs/contributing.md has no row for the family %s", family)
+		if !strings.Contains(text(t, "CONTRIBUTING.md"), "\n| `"+family+"` |") {
+			t.Errorf("CONTRIBUTING.md has no row for the family %s", family)
 		}
 	}
 }

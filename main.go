@@ -20,7 +20,7 @@
 // in cli.go. A write travels from http_kv.go through write.go and raft.go to fsm.go, which
 // applies it.
 //
-// The files form families by subject, which docs/contributing.md lists. The main family starts,
+// The files form families by subject, which CONTRIBUTING.md lists. The main family starts,
 // reloads and stops the server, and may use all the others.
 package main
 

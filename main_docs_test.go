@@ -1,5 +1,5 @@
-// Tests that keep the manual (README.md and docs/) and the files in deploy/ consistent with the
-// source. main_manual_test.go runs the manual's examples.
+// Tests that keep the manual (the *.md files and docs/) and the files in deploy/ consistent with
+// the source. main_manual_test.go runs the manual's examples.
 
 package main
 
@@ -36,14 +36,23 @@ func text(t *testing.T, path string) string {
 	return string(b)
 }
 
+// glob returns the files that match the patterns, each of which must match some.
+func glob(t *testing.T, patterns ...string) (all []string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		names, err := filepath.Glob(pattern)
+		if err != nil || len(names) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		all = append(all, names...)
+	}
+	return all
+}
+
 // pages returns the paths of the manual's pages.
 func pages(t *testing.T) []string {
 	t.Helper()
-	docs, err := filepath.Glob("docs/*.md")
-	if err != nil || len(docs) == 0 {
-		t.Fatalf("no pages in docs/: %v", err)
-	}
-	return append(docs, "README.md")
+	return glob(t, "README.md", "CONTRIBUTING.md", "docs/*.md", "docs/reference/*.md")
 }
 
 // manual returns all pages, concatenated.
@@ -132,7 +141,7 @@ func TestManualRoutes(t *testing.T) {
 		slices.Sort(params)
 		want = append(want, fmt.Sprint(rt.method, " ", path, ", ", access, ", ", params))
 	}
-	for _, r := range table(t, "docs/api.md", "Route") {
+	for _, r := range table(t, "docs/reference/api.md", "Route") {
 		got = append(got, fmt.Sprint(strings.Trim(r[0], "`"), ", ", r[1], ", ", found(r[2], "`([a-zA-Z_-]+)`")))
 	}
 	slices.Sort(want)
@@ -155,7 +164,7 @@ func TestManualErrors(t *testing.T) {
 			want = append(want, fmt.Sprint(m[2], " ", m[1], " ", outcome))
 		}
 	}
-	for _, r := range table(t, "docs/api.md", "Status") {
+	for _, r := range table(t, "docs/reference/api.md", "Status") {
 		got = append(got, fmt.Sprint(r[0], " ", strings.Trim(r[1], "`"), " ", r[2]))
 	}
 	slices.Sort(want)
@@ -167,7 +176,7 @@ func TestManualErrors(t *testing.T) {
 // environment variables, exit codes and CLI commands.
 func TestManualWords(t *testing.T) {
 	t.Parallel()
-	source, api := sources(t, false), text(t, "docs/api.md")
+	source, api := sources(t, false), text(t, "docs/reference/api.md")
 
 	const action = `(?:config|namespace|store|audit|node|leader|key|revert)\.[a-z]+`
 	same(t, "event actions", found(source, `"(`+action+`)"`), found(api, "`("+action+")`"))
@@ -183,7 +192,7 @@ func TestManualWords(t *testing.T) {
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(testOnly, v) }), found(manual(t), variable))
 
 	var statuses []string
-	for _, r := range table(t, "docs/cli.md", "Exit code") {
+	for _, r := range table(t, "docs/reference/cli.md", "Exit code") {
 		statuses = append(statuses, r[0])
 	}
 	codes := append(found(source, `os\.Exit\((\d+)\)`), "0", "126", "127") // see reportStartError
@@ -198,10 +207,10 @@ func TestManualWords(t *testing.T) {
 	slices.Sort(names)
 	same(t, "CLI commands", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
 
-	contributing := text(t, "docs/contributing.md")
+	contributing := text(t, "CONTRIBUTING.md")
 	for _, name := range found(contributing, `-run (\w+)`) {
 		if !regexp.MustCompile(`\nfunc Test\w*` + name).MatchString(sources(t, true)) {
-			t.Errorf("docs/contributing.md uses -run %s, which matches no test", name)
+			t.Errorf("CONTRIBUTING.md uses -run %s, which matches no test", name)
 		}
 	}
 }
@@ -215,7 +224,7 @@ func TestManualFlags(t *testing.T) {
 		defaults := append(found(m[2], `\(default (\w+)\)$`), "none")
 		want = append(want, m[1]+" "+defaults[0])
 	}
-	for _, r := range table(t, "docs/configuration.md", "Flag") {
+	for _, r := range table(t, "docs/reference/configuration.md", "Flag") {
 		got = append(got, found(r[0], "`-(\\w+)")[0]+" "+strings.Trim(r[1], "`"))
 	}
 	slices.Sort(got)
@@ -230,12 +239,12 @@ func TestOneWayIsTaught(t *testing.T) {
 	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
 	// These are about a namespace that has a list, or repeat the form that the user chose.
 	exceptions := map[string][]string{
-		"cli_recipients.go":  {"share %[1]s NAME %[3]s"},
-		"cli_share.go":       {"share %s %s age1..."},
-		"cli_share_rules.go": {"unshare %s %s"},
-		"cli_unshare.go":     {"unshare %s %s"},
-		"secret_sharing.go":  {"unshare %[3]s NAME"},
-		"docs/secrets.md":    {"share tools ana $ANA -y", "unshare tools ana"},
+		"cli_recipients.go":         {"share %[1]s NAME %[3]s"},
+		"cli_share.go":              {"share %s %s age1..."},
+		"cli_share_rules.go":        {"unshare %s %s"},
+		"cli_unshare.go":            {"unshare %s %s"},
+		"secret_sharing.go":         {"unshare %[3]s NAME"},
+		"docs/reference/sharing.md": {"share tools ana $ANA -y", "unshare tools ana"},
 	}
 	check := func(file, content string) {
 		for _, m := range commandLine.FindAllStringSubmatch(strings.ReplaceAll(content, "\\\n", ""), -1) {
@@ -268,12 +277,12 @@ func TestOneWayIsTaught(t *testing.T) {
 			return true
 		})
 	}, "*.go")
-	for _, pattern := range []string{"README.md", "docs/*.md", "console/*.js", "deploy/*.*", "deploy/*/*"} {
-		names, _ := filepath.Glob(pattern)
-		for _, name := range names {
-			if name != "docs/run.md" { // it explains the guess and -splay
-				check(name, text(t, name))
-			}
+	for _, name := range append(pages(t), glob(t, "console/*.js", "deploy/*.*", "deploy/*/*")...) {
+		check(name, text(t, name))
+	}
+	for _, guide := range glob(t, "README.md", "docs/*.md") {
+		if words := found(text(t, guide), `(-splay|\b[Ll]abel(?:led)?\b)`); words != nil {
+			t.Errorf("%s mentions %q, which belongs in the reference", guide, words)
 		}
 	}
 }
@@ -297,14 +306,14 @@ func helpText(t *testing.T) string {
 // TestManualFiles checks that the manual describes every file in a data directory.
 func TestManualFiles(t *testing.T) {
 	t.Parallel()
-	manual := text(t, "docs/architecture.md")
+	manual := text(t, "docs/reference/architecture.md")
 	files, err := os.ReadDir(sharedCluster(t).nodes[0].data)
 	if err != nil || len(files) < 5 {
 		t.Errorf("data directory: got %d files, %v; want at least 5", len(files), err)
 	}
 	for _, f := range files {
 		if !strings.Contains(manual, "\n| `"+f.Name()+"` |") {
-			t.Errorf("docs/architecture.md does not describe %s", f.Name())
+			t.Errorf("docs/reference/architecture.md does not describe %s", f.Name())
 		}
 	}
 }
@@ -333,7 +342,7 @@ func TestManualConfiguration(t *testing.T) {
 		want = append(want, path+" "+defaultValue)
 	}
 	walk("", reflect.ValueOf(*defaultConfig()))
-	for _, r := range table(t, "docs/configuration.md", "Field") {
+	for _, r := range table(t, "docs/reference/configuration.md", "Field") {
 		got = append(got, strings.Trim(r[0], "`")+" "+append(found(r[1], "^`([^`]+)`$"), "")[0])
 	}
 	slices.Sort(want)
@@ -345,7 +354,7 @@ func TestManualConfiguration(t *testing.T) {
 // that the manual covers every warning and error that we log.
 func TestManualLog(t *testing.T) {
 	t.Parallel()
-	page := text(t, "docs/monitoring.md")
+	page := text(t, "docs/reference/monitoring.md")
 	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/hashicorp/raft").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -368,44 +377,86 @@ func TestManualLog(t *testing.T) {
 			head, _, _ := strings.Cut(q, "...")
 			return strings.HasPrefix(line, strings.TrimSpace(head))
 		}) {
-			t.Errorf("docs/monitoring.md does not document the log message %q", line)
+			t.Errorf("docs/reference/monitoring.md does not document the log message %q", line)
 		}
 	}
 }
 
-// TestManualLinks checks that the manual's relative links and file references resolve, and that
-// README.md links to every page.
+// anchors returns the anchors that GitHub generates for the headings of a page.
+func anchors(t *testing.T, page string) (all []string) {
+	t.Helper()
+	prose := regexp.MustCompile("(?ms)^```.*?^```$").ReplaceAllString(text(t, page), "")
+	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(prose, -1) {
+		anchor := regexp.MustCompile(`[^a-z0-9 _-]`).ReplaceAllString(strings.ToLower(m[1]), "")
+		all = append(all, strings.ReplaceAll(anchor, " ", "-"))
+	}
+	return all
+}
+
+// TestManualLinks checks that every link, anchor and file name resolves: in the manual, and where
+// messages, help, comments, the web UI and deploy/ name a page. README.md must link to every page,
+// and some page to every image.
 func TestManualLinks(t *testing.T) {
 	t.Parallel()
-	anchors := map[string][]string{}
-	for _, page := range pages(t) {
-		for _, heading := range found(text(t, page), `(?m)^#+ (.+)$`) {
-			anchor := regexp.MustCompile(`[^a-z0-9 _-]`).ReplaceAllString(strings.ToLower(heading), "")
-			anchors[page] = append(anchors[page], strings.ReplaceAll(anchor, " ", "-"))
+	linked := map[string]bool{}
+	check := func(file, dir, link string) {
+		path, anchor, _ := strings.Cut(link, "#")
+		if path = filepath.Join(dir, path); strings.HasPrefix(link, "#") {
+			path = file
 		}
-		if page != "README.md" && !strings.Contains(text(t, "README.md"), "]("+page) {
-			t.Errorf("README.md has no link to %s", page)
+		linked[path] = true
+		if _, err := os.Stat(path); err != nil {
+			t.Errorf("%s: link %s: %v", file, link, err)
+		} else if anchor != "" && !slices.Contains(anchors(t, path), anchor) {
+			t.Errorf("%s: link %s: %s has no such heading", file, link, path)
 		}
 	}
+
 	for _, page := range pages(t) {
-		for _, link := range found(text(t, page), `\]\(([^)\s]+)\)`) {
-			if strings.Contains(link, "://") {
-				continue
-			}
-			path, anchor, _ := strings.Cut(link, "#")
-			if path = filepath.Join(filepath.Dir(page), path); strings.HasPrefix(link, "#") {
-				path = page
-			}
-			if _, err := os.Stat(path); err != nil {
-				t.Errorf("%s: link %s: %v", page, link, err)
-			}
-			if anchor != "" && !slices.Contains(anchors[path], anchor) {
-				t.Errorf("%s: link %s: %s has no such heading", page, link, path)
+		for _, link := range found(text(t, page), `(?:\]\(|<img src=")([^)"\s]+)`) {
+			if !strings.Contains(link, "://") {
+				check(page, filepath.Dir(page), link)
 			}
 		}
 		for _, file := range found(text(t, page), "`((?:testdata|deploy|docs|\\.ci)/[^` *]*|[a-z_]+\\.go)`") {
-			if _, err := os.Stat(file); err != nil {
-				t.Errorf("%s refers to a missing file: %v", page, err)
+			check(page, ".", file)
+		}
+		if all := anchors(t, page); len(slices.Compact(slices.Sorted(slices.Values(all)))) < len(all) {
+			t.Errorf("%s repeats a heading, so a link may reach the wrong one: %q", page, all)
+		}
+		if page != "README.md" && !strings.Contains(text(t, "README.md"), "]("+page+")") {
+			t.Errorf("README.md has no link to %s", page)
+		}
+	}
+	for _, image := range glob(t, "docs/images/*") {
+		if !linked[image] {
+			t.Errorf("no page shows %s", image)
+		}
+	}
+
+	// Outside the manual, a page is named by its path from the root, alone or at the end of a URL.
+	for _, file := range glob(t, "*.go", "openapi.json", "console/*", "deploy/*.*", "deploy/*/*", "deploy/Dockerfile", "deploy/release") {
+		for _, link := range found(text(t, file), `(?:/blob/main/|[^\w/.-])(\w[\w/-]*\.md\b(?:#[\w-]+)?)`) {
+			check(file, ".", link)
+		}
+	}
+}
+
+// TestManualHasNoDiary checks that commits are named only in the table of upgrades.
+func TestManualHasNoDiary(t *testing.T) {
+	t.Parallel()
+	const commit = "`([0-9a-f]{7,40})`"
+	number := regexp.MustCompile(`^\d+(e\d+)?$`)
+	for _, row := range table(t, "docs/reference/architecture.md", "From") {
+		if len(found(strings.Join(row, " "), commit)) == 0 {
+			t.Fatalf("the upgrade %q names no commit; the test's pattern is out of date", row)
+		}
+	}
+	upgrades := regexp.MustCompile(`(?m)^\| From \|.*\n(?:\|.*\n)+`)
+	for _, page := range pages(t) {
+		for _, hash := range found(upgrades.ReplaceAllString(text(t, page), ""), commit) {
+			if !number.MatchString(hash) {
+				t.Errorf("%s names the commit %s", page, hash)
 			}
 		}
 	}
@@ -567,7 +618,7 @@ func TestMetricNames(t *testing.T) {
 			want = append(want, name+" "+kind)
 		}
 	}
-	for _, r := range table(t, "docs/monitoring.md", "Metric") {
+	for _, r := range table(t, "docs/reference/monitoring.md", "Metric") {
 		got = append(got, strings.Trim(r[0], "`")+" "+r[1])
 	}
 	slices.Sort(want)
@@ -798,7 +849,7 @@ func TestProbes(t *testing.T) {
 // commands, and have what those need to reach a server that "init -kubernetes" has set up.
 func TestKubernetesRecipes(t *testing.T) {
 	t.Parallel()
-	page, manifest := text(t, "docs/kubernetes.md"), text(t, "deploy/sync.yaml")
+	page, manifest := text(t, "docs/kubernetes.md")+text(t, "docs/reference/sync.md"), text(t, "deploy/sync.yaml")
 	var lines [][]string
 	for _, list := range append(found(page+manifest, `args:\n((?: +- .*\n)+)`), found(page, `command: \[confman, (.*\])`)...) {
 		var line []string

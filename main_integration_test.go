@@ -98,54 +98,18 @@ go() {
 }
 `,
 	// The docker stub prints what the example's container would, if Compose passes the variable on.
-	"docs/guide.md": `
+	"docs/first-week.md": `
 go() { :; }
 printf '#!/bin/sh\ngrep -q "environment:.*DB_POOL" ~/first-week/compose.yaml && printenv DB_POOL\n' >docker
 chmod +x docker
 `,
-	"docs/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
-	// One machine plays all three nodes. It has their addresses, copies of the system directories,
-	// and a systemctl stub that runs the unit as its user. "enable --now" and "disable --now" apply
-	// to every node, and everything else to the first.
-	"docs/operations.md": `
-hostname node1
-for a in 10 11 12 13; do ip addr add 10.0.1.$a/32 dev lo; done
-cp -a /etc etc; mount --bind etc /etc; mount -t tmpfs none /var/lib; mount -t tmpfs none /usr/local/bin
-declare -A pid
-unit() { sed -n "s/^$1=//p" /etc/systemd/system/confman.service; }
-start() {
-	kill -0 ${pid[$1]:-none} 2>/dev/null && return
-	install -d -m 0700 -o $(unit User) -g $(unit User) /var/lib/$(unit StateDirectory)
-	setpriv --reuid $(unit User) --regid $(unit User) --init-groups env $(unit Environment) $(unit ExecStart) -node $1 >>$1.log 2>&1 & pid[$1]=$!
-}
-stop() { kill $2 ${pid[$1]}; wait ${pid[$1]} 2>/dev/null; }
-systemctl() {
-	case $1 in
-	enable) for n in node1 node2 node3; do start $n; done ;;
-	disable) for n in node1 node2 node3; do stop $n; done ;;
-	start) start node1 ;;
-	stop) stop node1 ;;
-	restart) stop node1; start node1 ;;
-	kill) stop node1 -KILL; start node1 ;;
-	esac
-}
-healthy() {
-	for a in 10 11 12; do curl -sf --retry 20 --retry-delay 1 --retry-all-errors https://10.0.1.$a:5000/health/ready; done
-	for _ in {1..30}; do confman status && break; sleep 0.2; done
-}
-useradd --system --no-create-home confman
-install -m 0755 confman /usr/local/bin/
-install -d -m 2750 -g confman /etc/confman
-install -m 0644 deploy/confman.service /etc/systemd/system/
-export CONFMAN_KEY=$(confman init 10.0.1.10 10.0.1.11 10.0.1.12)
-export CONFMAN_URL=https://10.0.1.10:5000,https://10.0.1.11:5000,https://10.0.1.12:5000
-export SSL_CERT_FILE=/etc/confman/api.crt CURL_CA_BUNDLE=/etc/confman/api.crt
-systemctl enable --now confman
-healthy
-confman set web GREETING=hello
-`,
+	"docs/reference/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
+	"docs/operations.md":             threeNodesScript,
+	"docs/recovery.md":               threeNodesScript,
+	// The page starts its own server, with the provider that it shows.
+	"docs/sso.md": "REPOSITORY=$OLDPWD\n" + isolatedMachineScript + "mkdir /etc/confman\nsystemctl() { :; }\n",
 	// The page's example needs a certificate. The test binary runs in the repository.
-	"docs/configuration.md": "REPOSITORY=$OLDPWD\nconfman init -also confman.example.com 10.0.1.10 10.0.1.11 10.0.1.12\n",
+	"docs/reference/configuration.md": "REPOSITORY=$OLDPWD\nconfman init -also confman.example.com 10.0.1.10 10.0.1.11 10.0.1.12\n",
 	"docs/install.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + `
 set +e
 # A user copies the link from the terminal and pastes it in place of LINK.
@@ -185,6 +149,47 @@ kubectl() {
 `,
 	"": singleNodeScript,
 }
+
+// threeNodesScript makes one machine play all three nodes. It has their addresses, copies of the
+// system directories, and a systemctl stub that runs the unit as its user. "enable --now" and
+// "disable --now" apply to every node, and everything else to the first.
+const threeNodesScript = `
+hostname node1
+for a in 10 11 12 13; do ip addr add 10.0.1.$a/32 dev lo; done
+cp -a /etc etc; mount --bind etc /etc; mount -t tmpfs none /var/lib; mount -t tmpfs none /usr/local/bin
+declare -A pid
+unit() { sed -n "s/^$1=//p" /etc/systemd/system/confman.service; }
+start() {
+	kill -0 ${pid[$1]:-none} 2>/dev/null && return
+	install -d -m 0700 -o $(unit User) -g $(unit User) /var/lib/$(unit StateDirectory)
+	setpriv --reuid $(unit User) --regid $(unit User) --init-groups env $(unit Environment) $(unit ExecStart) -node $1 >>$1.log 2>&1 & pid[$1]=$!
+}
+stop() { kill $2 ${pid[$1]}; wait ${pid[$1]} 2>/dev/null; }
+systemctl() {
+	case $1 in
+	enable) for n in node1 node2 node3; do start $n; done ;;
+	disable) for n in node1 node2 node3; do stop $n; done ;;
+	start) start node1 ;;
+	stop) stop node1 ;;
+	restart) stop node1; start node1 ;;
+	kill) stop node1 -KILL; start node1 ;;
+	esac
+}
+healthy() {
+	for a in 10 11 12; do curl -sf --retry 20 --retry-delay 1 --retry-all-errors https://10.0.1.$a:5000/health/ready; done
+	for _ in {1..30}; do confman status && break; sleep 0.2; done
+}
+useradd --system --no-create-home confman
+install -m 0755 confman /usr/local/bin/
+install -d -m 2750 -g confman /etc/confman
+install -m 0644 deploy/confman.service /etc/systemd/system/
+export CONFMAN_KEY=$(confman init 10.0.1.10 10.0.1.11 10.0.1.12)
+export CONFMAN_URL=https://10.0.1.10:5000,https://10.0.1.11:5000,https://10.0.1.12:5000
+export SSL_CERT_FILE=/etc/confman/api.crt CURL_CA_BUNDLE=/etc/confman/api.crt
+systemctl enable --now confman
+healthy
+confman set web GREETING=hello
+`
 
 // threeMachinesScript simulates a network inside an isolated machine. This machine gets the address
 // 10.0.1.10, and others are created when ssh first connects to them. installPackage imitates the
@@ -231,15 +236,15 @@ const shopProgramScript = `printf '#!/bin/sh\necho "$GREETING, the password has 
 chmod +x /usr/local/bin/shop
 `
 
-// manualWatchLoops returns the example watch loops in docs/api.md, by language.
+// manualWatchLoops returns the example watch loops in docs/reference/api.md, by language.
 func manualWatchLoops(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/api.md"), -1) {
+	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/reference/api.md"), -1) {
 		all[m[1]] = m[2]
 	}
 	if len(all) != 2 {
-		t.Fatalf("docs/api.md has %d watch loops, want 2", len(all))
+		t.Fatalf("docs/reference/api.md has %d watch loops, want 2", len(all))
 	}
 	return all
 }
@@ -274,7 +279,7 @@ func runOrFail(tb testing.TB, name string, args ...string) string {
 }
 
 // optIn skips the test unless an environment variable is set. It is only for the tests that
-// docs/contributing.md lists as optional. Any other test fails if a tool is missing.
+// CONTRIBUTING.md lists as optional. Any other test fails if a tool is missing.
 func optIn(tb testing.TB, variable string) {
 	tb.Helper()
 	if os.Getenv(variable) == "" {

@@ -184,7 +184,7 @@ func TestClients(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
 	commands := map[string]string{}
-	for _, row := range table(t, "docs/api.md", "Language") {
+	for _, row := range table(t, "docs/reference/api.md", "Language") {
 		command := strings.Trim(row[2], "`")
 		commands[strings.Fields(strings.TrimPrefix(command, "npx "))[0]] = command
 	}

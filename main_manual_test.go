@@ -99,8 +99,9 @@ func TestManualCommands(t *testing.T) {
 		if len(blocks) == 0 {
 			return
 		}
-		if (page == "docs/operations.md" || page == "docs/install.md" || page == "docs/run.md") && os.Getuid() != 0 {
-			t.Fatal("need root to create users")
+		needRoot := []string{"docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
+		if slices.Contains(needRoot, page) && os.Getuid() != 0 {
+			t.Fatal("need root to create users and to mount system directories")
 		}
 		setup, ok := pageSetup[page]
 		if !ok {
@@ -327,13 +328,18 @@ func TestMigrationGuide(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.request(t, "PATCH", "/api/v1/config/moved-0", `{"WORKERS": 4}`)
+	run("echo 4711 | confman set moved-0 -type number -secret PIN")
 	for _, line := range migrationCommands(t, "Migrate away from Confman") {
-		line = strings.ReplaceAll(line, "confman get web", "confman get moved-0")
+		line = strings.NewReplacer("get web", "get moved-0", "export web", "export moved-0").Replace(line)
 		run(line)
 		name := filepath.Join(s.dir, "got")
 		got, err := os.ReadFile(name)
 		if err != nil || !strings.Contains(string(got), string(asJSON)) {
 			t.Errorf("%s: the tool received %s, %v; want %s", line, got, err, asJSON)
+		}
+		storesJSON := strings.Contains(line, "vault") || strings.Contains(line, "sops")
+		if storesJSON && (!strings.Contains(string(got), `"PIN": 4711`) || strings.Contains(string(got), "AGE_RECIPIENTS")) {
+			t.Errorf("%s: the tool received %s, want PIN as a number and no recipients", line, got)
 		}
 		os.Remove(name)
 		if args := text(t, filepath.Join(s.dir, "args")); strings.Contains(args, "line 2") {
@@ -353,7 +359,7 @@ func TestMigrationGuide(t *testing.T) {
 // one that rejects it and one that never responds.
 func TestManualSlack(t *testing.T) {
 	t.Parallel()
-	script := found(text(t, "docs/cli.md"), "(?s)```bash\n(#!/bin/sh\njq [^`]*SLACK_URL[^`]*)```")[0]
+	script := found(text(t, "docs/settings.md"), "(?s)```bash\n(#!/bin/sh\njq [^`]*SLACK_URL[^`]*)```")[0]
 	if strings.Contains(script, "--json") {
 		t.Error("the script uses --json, which the curl of Ubuntu 22.04 lacks")
 	}
@@ -577,7 +583,7 @@ func TestFirstStartWithConfigFile(t *testing.T) {
 // trimmed, and detects every other modification.
 func TestManualVerifier(t *testing.T) {
 	t.Parallel()
-	_, script, _ := strings.Cut(text(t, "docs/architecture.md"), "cat >verify.py <<'END'\n")
+	_, script, _ := strings.Cut(text(t, "docs/reference/architecture.md"), "cat >verify.py <<'END'\n")
 	script, _, _ = strings.Cut(script, "\nEND\n")
 	verify := func(l *tamperedLog) (string, error) {
 		s := newReadOnlyServer(l.testStore)

@@ -41,9 +41,9 @@ func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
 	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
 	err := recoverTx(l.path, func() (err error) {
 		// Every append writes the whole freelist, which is long once the log has been compacted;
-		// docs/benchmarks.md has the cost. With NoFreelistSync, however, bbolt rebuilds it at
-		// startup in its own goroutine, where corruption causes a panic that we cannot turn into a
-		// useful message.
+		// docs/reference/benchmarks.md has the cost. With NoFreelistSync, however, bbolt rebuilds
+		// it at startup in its own goroutine, where corruption causes a panic that we cannot turn
+		// into a useful message.
 		opts := &bbolt.Options{
 			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
 			InitialMmapSize: initialMmapSize(1 << 30),

@@ -108,7 +108,7 @@ func TestRunSystemd(t *testing.T) {
 	script += `
 echo == the example service receives its settings and later changes
 until grep -q '^hello, the password has 32 characters' /run/shop.log; do sleep 0.1; done
-confman set shop GREETING=again
+confman set shop-production GREETING=again
 until grep -q '^again, the password' /run/shop.log; do sleep 0.1; done
 systemctl is-active shop
 
@@ -1295,7 +1295,7 @@ func TestRunNginx(t *testing.T) {
 	edit("return 200 one")
 	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf")
 	path := filepath.Join(dir, "nginx.conf")
-	recipe := strings.NewReplacer("/run/edge", dir, "/run/nginx.pid", dir+"/pid").Replace(text(t, "docs/run-files.md"))
+	recipe := strings.NewReplacer("/run/edge", dir, "/run/nginx.pid", dir+"/pid").Replace(text(t, "docs/reference/run.md"))
 	svc := s.startService("-file", "nginx.conf="+path, "-signal", "HUP", "-healthy", "3s",
 		"-validate", strings.Replace(found(recipe, `-validate '(nginx .*?)'`)[0], "nginx", shellQuote(nginx), 1),
 		"-probe", found(recipe, `(?s)<<'END'\n#!/bin/sh\n(.*?)END\n`)[0], ns, "--", nginx, "-c", path, "-g", "daemon off;")

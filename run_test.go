@@ -164,7 +164,7 @@ func TestRunManual(t *testing.T) {
 	c := act.(*runCmd)
 	var want, got []string
 	c.flags.VisitAll(func(f *flag.Flag) { want = append(want, f.Name+" "+cmp.Or(f.DefValue, "none")) })
-	for _, row := range table(t, "docs/run.md", "Flag") {
+	for _, row := range table(t, "docs/reference/run.md", "Flag") {
 		got = append(got, found(row[0], "`-(\\w+)")[0]+" "+strings.Trim(row[1], "`"))
 	}
 	slices.Sort(got)
@@ -172,7 +172,7 @@ func TestRunManual(t *testing.T) {
 
 	execStart := found(text(t, "docs/run.md"), `(?m)^ExecStart=/usr/bin/confman run (.*)$`)[0]
 	args, err := c.parse(strings.Fields(execStart))
-	if err != nil || !slices.Equal(args, []string{"common,shop", "/usr/local/bin/shop"}) || !c.options.rolling {
+	if err != nil || !slices.Equal(args, []string{"common,shop-production", "/usr/local/bin/shop"}) || !c.options.rolling {
 		t.Errorf("the unit parses as %q with %+v (%v), want the shop service with -rolling", args, c.options, err)
 	}
 }

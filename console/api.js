@@ -127,7 +127,7 @@ export const getEntries = async (ns, query, options) => !state.namespaces.has(ns
 export const batchRequest = (ns, changes) =>
   ({method: 'POST', path: '/batch/' + ns, body: {changes: Object.fromEntries(changes)}})
 
-/** Returns the note of a response that has a code, or undefined. docs/api.md lists the codes. */
+/** Returns a response's note with a code, or undefined. docs/reference/api.md lists the codes. */
 export const findNote = ({codedNotes = []}, code) => codedNotes.find(note => note.code === code)
 
 /**

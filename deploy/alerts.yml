@@ -1,5 +1,5 @@
-# Prometheus alerting rules; see docs/monitoring.md. Each job is one cluster. If your job is not named
-# "confman", change up{job="confman"}.
+# Prometheus alerting rules; see docs/reference/monitoring.md. Each job is one cluster. If your job
+# is not named "confman", change up{job="confman"}.
 groups:
   - name: confman
     rules:

@@ -1,5 +1,5 @@
 # Scrapes a three-node cluster. confman.key contains an API key, with or without a trailing newline.
-# Use a reader limited to a nonexistent namespace; see docs/monitoring.md.
+# Use a reader limited to a nonexistent namespace; see docs/reference/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,4 +1,5 @@
-// Compare measures Confman and etcd side by side, and prints the tables in docs/benchmarks.md.
+// Compare measures Confman and etcd side by side, and prints the tables in
+// docs/reference/benchmarks.md.
 //
 // Each system runs three nodes on this machine, with default settings. Requests go to the leader
 // unless a workload names a follower, through the client that the system's users would pick: net/http
