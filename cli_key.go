@@ -424,7 +424,7 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, gr
 	fmt.Fprintf(safeStderr, "confman: sign-in link for a browser or \"confman login LINK\"%s: %s\n", scope, link)
 	discovered, _ := c.discoverNodes(ctx, c.urls) // "confman run" tries again
 	if others := slices.Concat(c.urls[1:], discovered); len(others) > 0 && issued.Role != "admin" {
-		fmt.Fprintf(safeStderr, "confman: on a host, which must start while any node is down: CONFMAN_URL=%s,%s\n",
+		fmt.Fprintf(safeStderr, "confman: for a host, with the address of every node: CONFMAN_URL=%s,%s\n",
 			link, strings.Join(others, ","))
 	}
 	return nil
