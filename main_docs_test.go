@@ -235,7 +235,7 @@ func TestManualFlags(t *testing.T) {
 // pass -once or -rolling to run, and use sharing rules instead of recipient lists.
 func TestOneWayIsTaught(t *testing.T) {
 	t.Parallel()
-	// A command line ends with its line or its quotation. Without arguments, it only names the command.
+	// A command extends to a newline or a closing quote. Without arguments, it is only a name.
 	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
 	// These are about a namespace that has a list, or repeat the form that the user chose.
 	exceptions := map[string][]string{
