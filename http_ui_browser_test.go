@@ -381,6 +381,17 @@ func (t *tab) fill(label, text string) {
 	t.typeText(text, true)
 }
 
+// fillAtOnce is fill with one input event, as for a paste. Typing causes two for each line, which can
+// take minutes for a long text on a busy machine.
+func (t *tab) fillAtOnce(label, text string) {
+	t.tb.Helper()
+	t.evalString(fmt.Sprintf(`(e => {
+		e.focus()
+		e.value = %s
+		return e.dispatchEvent(new InputEvent('input', {bubbles: true}))
+	})(%s)`, jsString(text), control(label)))
+}
+
 // choose picks an option of the list with an ARIA label.
 func (t *tab) choose(label, value string) {
 	t.tb.Helper()

@@ -2399,7 +2399,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	for i := range 201 {
 		fmt.Fprintf(&lines, "K%03d=v\n", i)
 	}
-	p.fill("Settings to import", lines.String())
+	p.fillAtOnce("Settings to import", lines.String())
 	p.review()
 	p.click("Show more (1 setting left)")
 	p.waitText("K200", "#dialog")
@@ -2407,7 +2407,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	for i := 201; i < 1002; i++ {
 		fmt.Fprintf(&lines, "K%03d=v\n", i)
 	}
-	p.fill("Settings to import", lines.String())
+	p.fillAtOnce("Settings to import", lines.String())
 	p.waitText("Not listed: 2 settings")
 
 	// Invalid recipients are not reported as missing, since the advice would replace them.
