@@ -611,7 +611,10 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 		check(view)
 	}
 	p.visit("#/-/applications/" + to) // a long reason leaves room for the other columns
-	p.waitFor(`document.querySelector('tbody a[href*=compare]')?.getClientRects().length === 1`)
+	p.waitText("Changes since", "tbody")
+	if lines := p.evalString(widenTimesJS + `document.querySelector('tbody a[href*=compare]').getClientRects().length`); lines != "1" {
+		t.Errorf("width %s: the link to the changes takes %s lines", p.evalString("innerWidth"), lines)
+	}
 	p.visit("#/-/sharing/" + to)
 	p.waitText("pay-server", "#readers")
 	check("sharing")
@@ -871,6 +874,11 @@ func TestConsoleKeyboard(t *testing.T) {
 	p.waitFor(`!!document.activeElement.closest('.change:nth-child(2)')`)
 }
 
+// widenTimesJS goes before an expression that measures the layout. It gives every age a wide text, so
+// that the result does not depend on how long the test has been running.
+const widenTimesJS = `[...document.querySelectorAll('time')].filter(e => /now|ago/.test(e.textContent))
+	.forEach(e => e.textContent = '59 min ago'), `
+
 // TestConsoleLayout checks that nothing overflows or is squeezed into a narrow column, and that the
 // controls are large enough on a touch screen.
 func TestConsoleLayout(t *testing.T) {
@@ -890,7 +898,7 @@ func TestConsoleLayout(t *testing.T) {
 		}
 		check := func(view string) {
 			t.Helper()
-			if found := p.evalString(fmt.Sprintf(`[...document.querySelectorAll('html, body *')].filter(e => {
+			if found := p.evalString(widenTimesJS + fmt.Sprintf(`[...document.querySelectorAll('html, body *')].filter(e => {
 				if (!e.checkVisibility({visibilityProperty: true}) || e.closest('.diff, .hidden-label, .value, .updated')) return false
 				const {width, height, right} = e.getBoundingClientRect(), target = (e.closest('label') ?? e).getBoundingClientRect()
 				const text = [...e.childNodes].filter(child => child.nodeType === 3).map(child => child.data).join('').trim()
