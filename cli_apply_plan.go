@@ -17,6 +17,7 @@ type plan struct {
 	desired        map[string]typedValue // settings after the change, by key
 	current        namespaceData         // the source of existing
 	differences    []difference
+	restated       []change         // without differences, what -now repeats
 	missingSecrets []string         // placeholders in the file that match no stored secret
 	deleted        []string         // keys
 	programs       []runningProgram // the result of programsBeforeChange
@@ -315,7 +316,7 @@ func (p plan) checkTruncation() error {
 
 // request returns the write that applies the plan, and notes about it.
 func (p plan) request() (w writeRequest, notes []string) {
-	w = writeRequest{ns: p.ns, ifMatch: &p.current.version}
+	w = writeRequest{ns: p.ns, changes: p.restated, ifMatch: &p.current.version}
 	for _, d := range p.differences {
 		ch := d.change()
 		if d.To != nil && p.format == formatEnv {

@@ -107,7 +107,7 @@ func (c *cli) rollBackRollouts(ctx context.Context, releases []release, rollouts
 	}
 
 	separator := "; "
-	if len(releases) > 1 {
+	if len(releases) > 1 || strings.Contains(cause.Error(), "\n") {
 		separator = "\n"
 	}
 	return fmt.Errorf("%w%s", cause, strings.Join(slices.Insert(outcomes, 0, ""), separator))

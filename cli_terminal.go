@@ -272,14 +272,6 @@ func newTable(heading string) *tabwriter.Writer {
 	return w
 }
 
-// countOf returns a count with a noun that has a regular plural, as in "1 secret" and "2 secrets".
-func countOf(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
-}
-
 var oneLine = strings.NewReplacer("\n", "⏎", "\t", " ")
 
 // tableCell shortens text to one line of about maxBytes.

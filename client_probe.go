@@ -44,6 +44,20 @@ var probeClient = &http.Client{
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 }
 
+// A curableError is a failed probe that a healthy server may cause, and that curl can get past.
+type curableError struct {
+	error
+	condition string // under which curlFlags help
+	curlFlags string
+}
+
+// advice returns how to probe a URL with curl instead. It quotes the URL, so it is only for the
+// local log. Without --max-redirs, curl would take a redirect for a success.
+func (e curableError) advice(target string) string {
+	u, _ := url.Parse(target) // checkProbeURL has accepted it
+	return fmt.Sprintf(`if %s, probe it with a command: -probe 'curl -fsL --max-redirs 0 %s "%s"'`, e.condition, e.curlFlags, u.Redacted())
+}
+
 // probeURL returns nil if a URL responds with 2xx. The error quotes neither the URL nor the
 // response, because every reader of the namespace sees it.
 func probeURL(ctx context.Context, target string) error {
@@ -56,14 +70,21 @@ func probeURL(ctx context.Context, target string) error {
 		return op.Err
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return errors.New("cannot verify the certificate")
+		return curableError{errors.New("cannot verify the certificate"), "the certificate is self-signed or for another name", "-k"}
 	}
 	if err != nil {
 		return errors.New("no valid HTTP response")
 	}
 	resp.Body.Close()
-	if resp.StatusCode/100 != 2 {
-		return fmt.Errorf("HTTP status %d", resp.StatusCode)
+	err = fmt.Errorf("HTTP status %d", resp.StatusCode)
+	const proxyHeaders = `-H "Host: PUBLIC-NAME" -H "X-Forwarded-Proto: https"`
+	switch status := resp.StatusCode; {
+	case status/100 == 2:
+		return nil
+	case status/100 == 3:
+		return curableError{err, "the application redirects to HTTPS", proxyHeaders}
+	case status == http.StatusBadRequest, status == http.StatusForbidden, status == http.StatusMisdirectedRequest:
+		return curableError{err, "the application accepts only its public host name", proxyHeaders}
 	}
-	return nil
+	return err
 }

@@ -509,6 +509,8 @@ func (s *server) importFlatFile(c *request) error {
 // importParsed imports a file. PUT also deletes the keys that the file omits.
 func (c *request) importParsed(w write, parsed parsedFile) error {
 	prune := c.r.Method == http.MethodPut
+	var listed keyMatcher // by the last plan
+	w.restates = func(v *view, key string) bool { return prune || listed(v, key) }
 	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {
 		stored, err := v.importTarget(c.ns, parsed, prune)
 		if err != nil {
@@ -523,6 +525,9 @@ func (c *request) importParsed(w write, parsed parsedFile) error {
 			return nil, extras, err
 		}
 		extras.addTemporary(v.temporaryValues(c.ns, changes))
+		if w.isOverride {
+			listed = keysOf(changes)
+		}
 
 		effective := v.withoutNoops(c.ns, slices.Clone(changes))
 		if !f.isProbe { // otherwise checkRules has to see whether the file has any values

@@ -157,7 +157,7 @@ func (c *request) checkStaleness(fresh freshness) error {
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
 	if fresh.level == boundedRead && (ms < 0 || ms > limit) {
 		return errStaleRead.errorf("cannot guarantee data newer than %v; the cluster may have lost quorum. "+
-			"Use another node, or read with ?stale", time.Duration(limit)*time.Millisecond)
+			"Use another node; over HTTP, ?stale accepts older data", time.Duration(limit)*time.Millisecond)
 	}
 	return nil
 }

@@ -801,7 +801,7 @@ func TestEmptyRoot(t *testing.T) {
 // together and accept the CLI's writes, whichever of them is the leader.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
-	for _, commit := range []string{previousRelease, format4Release} {
+	for _, commit := range []string{previousRelease, format4Release, format5Release} {
 		t.Run(commit, func(t *testing.T) { testRollingUpgradeAndRollback(t, commit) })
 	}
 }
@@ -924,6 +924,48 @@ func TestUpgradeDuringRollout(t *testing.T) {
 	})
 }
 
+// TestUpgradeKeepsRollout replaces the nodes of format5Release one by one while a rollout is open,
+// and then goes back during another. Old and new supervisors share the group.
+func TestUpgradeKeepsRollout(t *testing.T) {
+	t.Parallel()
+	old := releaseBinary(t, format5Release)
+	c := newCluster(t, 3, stableLeader)
+	for _, n := range c.nodes {
+		n.exe = old
+	}
+	c.start()
+	g := (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
+	g.exe = ""
+	g.addHost()
+	g.waitFor(rolloutComplete)
+	replaceNodes := func(exe string) {
+		for _, n := range c.nodes {
+			n.stop()
+			n.exe = exe
+			n.start()
+			c.waitReady()
+		}
+	}
+
+	release := g.linger(g.instances...)
+	g.set("2")
+	g.passOne()
+	replaceNodes("")
+	release()
+	g.wantSettled("2")
+
+	for _, exe := range []string{old, ""} {
+		g.forgetNotes()
+		release = g.create("hold")
+		g.set("sick")
+		g.waitFor(rolloutPaused)
+		replaceNodes(exe)
+		release()
+		g.wantSettled("2")
+		g.wantExposed("sick", 1)
+	}
+}
+
 // TestUpgradeFromOlderRelease checks that the CLI and a node refuse nodes from before previousRelease
 // and say what to do, and that the cluster works once all nodes run this version on their data.
 func TestUpgradeFromOlderRelease(t *testing.T) {
@@ -963,6 +1005,9 @@ const previousRelease = "3d21f5b"
 
 // format4Release is the last release whose leader does not store the records of rollouts.
 const format4Release = "ee482c3"
+
+// format5Release is the first release whose leader stores them.
+const format5Release = "c9cc66a"
 
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map

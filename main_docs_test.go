@@ -27,7 +27,7 @@ import (
 )
 
 // text returns the contents of a file.
-func text(t *testing.T, path string) string {
+func text(t testing.TB, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -188,7 +188,7 @@ func TestManualWords(t *testing.T) {
 	const variable = `(CONFMAN_[A-Z_]+)`
 	testOnly := []string{"CONFMAN_NODE", "CONFMAN_HANDLER", "CONFMAN_MUTANT"} // set by the tests themselves
 	variables := found(source+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
-	variables = slices.Sorted(slices.Values(append(variables, stagedFileVariable))) // set, not read
+	variables = slices.Sorted(slices.Values(append(variables, fileVariable))) // set, not read
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(testOnly, v) }), found(manual(t), variable))
 
 	var statuses []string

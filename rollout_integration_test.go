@@ -453,3 +453,137 @@ func TestRolloutRebootOfEverything(t *testing.T) {
 		t.Errorf("LEVEL=%s is stored, want sick", got)
 	}
 }
+
+// TestWaitAfterOutage checks that -wait reports a repair only once every instance has passed with it.
+func TestWaitAfterOutage(t *testing.T) {
+	g := startAppGroup(t, 1, "restart")
+	g.create("revoked-1")
+	g.waitForProbes()
+	release := g.linger(g.instances...)
+	g.set("2")
+	g.passOne()
+	g.wantGood("2", func() {})
+	eventually(t, waitTimeout, func() error {
+		if tally := g.waitFor(rolloutInProgress).Tally; tally[stageTrying] != 3 {
+			return fmt.Errorf("got %v, want three instances that are catching up", tally)
+		}
+		return nil
+	})
+	s := newShell(t, adminKey, g.c.nodes...)
+	s.wantExit(1, "", "set shop LEVEL=2 -wait 2s", "1 of 4")
+	release()
+	s.wantExit(0, "", "set shop LEVEL=2 -wait 3m", "4 of 4")
+}
+
+// TestRolloutDuringDeployment checks that a good change reaches the instances that replace the old
+// ones, each of which is stopped in its turn.
+func TestRolloutDuringDeployment(t *testing.T) {
+	g := startAppGroup(t, 1, "restart")
+	release := g.linger(g.instances...)
+	g.set("2")
+	for range 3 {
+		old := g.waitForLingering()
+		g.addHost()
+		old.cmd.Process.Signal(syscall.SIGTERM)
+		g.remove(old)
+	}
+	release()
+	g.wantSettled("2")
+}
+
+// TestRolloutSharedNamespace checks that two groups with the role app in one namespace undo every
+// try, and restore no value that has broken the other.
+func TestRolloutSharedNamespace(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	n.put(t, "shop", "A", "old")
+	web := playInstance(t, n, n.addKey(t, "web", "app", "shop"), "shop")
+	workers := playInstance(t, n, n.addKey(t, "workers", "app", "shop"), "shop")
+	n.put(t, "shop", "A", "breaks web")
+	workers.pass(workers.latest())
+	web.reject(web.latest())
+	n.put(t, "shop", "A", "breaks workers")
+	if failure := workers.reject(workers.latest()); failure.Kept != "" || n.get(t, "shop", "A").Value != "old" {
+		t.Errorf("got %+v and A=%s, want the old value", failure, n.get(t, "shop", "A").Value)
+	}
+}
+
+// TestOverrideDuringOutage sets a kill switch on three nodes while every probe fails. The leader dies
+// during the first attempt, and the switch must then stay on every instance.
+func TestOverrideDuringOutage(t *testing.T) {
+	t.Parallel()
+	for mode := range appModes {
+		t.Run(mode, func(t *testing.T) {
+			g := startAppGroup(t, 3, mode)
+			endOutage := g.create("outage")
+			g.set("off")
+			g.waitFor(rolloutPaused)
+
+			leader, followers := g.c.roles()
+			s := newShell(t, adminKey, append([]*node{{url: loseOverride(t, leader, leader.kill)}}, followers...)...)
+			s.wantExit(1, "", "set shop LEVEL=closed -now", "again")
+			s.wantExit(0, "", "set shop LEVEL=closed -now -wait 3m", "4 of 4 programs", "fail their probe")
+			g.forgetNotes()
+			g.addHost().waitForNote("closed")
+			g.waitForProbes()
+			g.wantExposed("1", 0)
+			endOutage()
+			g.wantSettled("closed")
+
+			// A later failure returns to the switch.
+			g.set("sick")
+			g.wantSettled("closed")
+			g.wantExposed("1", 0)
+		})
+	}
+}
+
+// TestJobThroughRejectedChange runs a job again and again while its service rejects a change that
+// stays stored, and while the cluster loses its leader and then its quorum.
+func TestJobThroughRejectedChange(t *testing.T) {
+	t.Parallel()
+	g := (&appGroup{t: t, c: startCluster(t, 3), mode: "restart"}).start("reader")
+	s := newShell(t, g.key, g.c.nodes...)
+	runJob := func() {
+		t.Helper()
+		if got := s.wantExit(0, "", "run -once -last-good shop -- printenv LEVEL"); strings.TrimSpace(got) != "1" {
+			t.Fatalf("the job got LEVEL=%s, want 1", got)
+		}
+	}
+	g.set("sick")
+	eventually(t, waitTimeout, func() error {
+		runJob()
+		if v := g.c.leader().rollouts(t, adminKey, "").Items[0]; v.State != rolloutFailed {
+			return fmt.Errorf("got %+v, want a rejection", v)
+		}
+		return nil
+	})
+	for range 2 {
+		g.c.leader().kill()
+		runJob()
+	}
+}
+
+// TestNowWithOlderRelease checks that a released server refuses -now, and that -wait does not succeed
+// while a released supervisor lacks the value.
+func TestNowWithOlderRelease(t *testing.T) {
+	t.Parallel()
+	old := releaseBinary(t, format5Release)
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	n.exe = old
+	c.start()
+	g := (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
+	s := newShell(t, adminKey, n)
+	s.wantExit(1, "", "set shop LEVEL=2 -now", "upgrade")
+	newShell(t, g.key, n).wantExit(0, "", "run -once -last-good shop -- printenv LEVEL", "1")
+
+	n.stop()
+	n.exe = ""
+	c.start()
+	g.waitFor(rolloutComplete)
+	endOutage := g.create("outage")
+	s.wantExit(1, "", "set shop LEVEL=2 -now -wait 8s", "4 instances", "too old")
+	endOutage()
+	g.wantSettled("2")
+}

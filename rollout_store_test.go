@@ -5,10 +5,15 @@ package main
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"net/http"
 	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -173,8 +178,35 @@ func TestSaveAllowance(t *testing.T) {
 	}
 }
 
-// TestRolloutNeedsEveryNode checks that no turn is granted until every node has confirmed that it
-// can apply the first record, and that a new leader has that record before any instance checks in.
+// TestSlowLeaderSkipsNoGroup checks that a leader without the time for all groups of a principal takes
+// them in turn, and still decides those of other principals in every interval.
+func TestSlowLeaderSkipsNoGroup(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const intervals, perInterval = 20, 5
+		other := &trackedGroup{key: groupKey{actor: "api"}}
+		decisions := map[*trackedGroup]int{other: 0}
+		for range intervals * perInterval / 2 {
+			decisions[&trackedGroup{key: groupKey{actor: "web"}}] = 0
+		}
+		for range intervals {
+			decideOldest(slices.Collect(maps.Keys(decisions)), func(g *trackedGroup) {
+				decisions[g]++
+				time.Sleep(maxDecisionTime / perInterval)
+			})
+		}
+		if decisions[other] != intervals {
+			t.Errorf("got %d decisions for the other principal, want %d", decisions[other], intervals)
+		}
+		delete(decisions, other)
+		if got := slices.Sorted(maps.Values(decisions)); got[0] != 2 || got[len(got)-1] != 2 {
+			t.Errorf("got %v decisions, want 2 for each group", got)
+		}
+	})
+}
+
+// TestRolloutNeedsEveryNode checks that there is no turn or override until every node has confirmed that
+// it can apply the first record, and that a new leader has that record before any instance checks in.
 func TestRolloutNeedsEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
@@ -201,6 +233,10 @@ func TestRolloutNeedsEveryNode(t *testing.T) {
 		v := leader.rollouts(t, adminKey, "").Items[0]
 		return r.Record.Target.is(target) && v.State == rolloutPaused && strings.Contains(v.Reason, followers[0].id)
 	})
+	refusal := leader.request(t, "PUT", keyPath("web", "A")+"?now", `{"value":"urgent"}`)
+	if refusal.status != http.StatusConflict || !strings.Contains(string(refusal.body), followers[0].id) || leader.get(t, "web", "A").Value != "next" {
+		t.Errorf("got %v, want an override refused before its write, and the node named", refusal)
+	}
 	followers[0].start()
 	waitFor(func(r checkInResponse) bool { return r.Turn })
 
@@ -239,4 +275,107 @@ func TestGroupWriteNeedsItsTerm(t *testing.T) {
 			t.Errorf("term %d: got error %v, %d groups and format %d", term, err, len(groups), format)
 		}
 	}
+}
+
+// TestCheckInIsBounded checks that the leader keeps no large value from any field of a check-in.
+func TestCheckInIsBounded(t *testing.T) {
+	t.Parallel()
+	valid := checkIn{Command: "node", Layers: []string{"web"}, ID: "r1-a", Name: "node@web1"}
+	valid.Health = healthTrying
+	if err := valid.validate(); err != nil {
+		t.Fatal(err)
+	}
+	large := strings.Repeat("x", 1001)
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[checkIn]()) {
+		in := valid
+		switch v := reflect.ValueOf(&in).Elem().FieldByIndex(field.Index); {
+		case v.Kind() == reflect.String:
+			v.SetString(large)
+		case v.Type() == reflect.TypeFor[[]string]():
+			v.Set(reflect.ValueOf([]string{large}))
+		case v.Kind() == reflect.Slice:
+			v.Set(reflect.MakeSlice(v.Type(), 2, 2))
+		case v.CanInt():
+			v.SetInt(math.MaxInt64)
+		case v.Kind() == reflect.Bool, v.CanUint(), field.Anonymous:
+			continue
+		}
+		if err := in.validate(); !errors.Is(err, errBadRequest) {
+			t.Errorf("a large %s: got %v, want a refusal", field.Name, err)
+		}
+	}
+}
+
+// TestStoppedGroupsMakeRoom checks that groups without instances keep no other from starting or from
+// taking a change, and that a failure is not forgotten for the sake of room.
+func TestStoppedGroupsMakeRoom(t *testing.T) {
+	t.Parallel()
+	n, ns := startCluster(t, 1).nodes[0], "web"
+	n.put(t, ns, "A", "1")
+	failed := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
+	n.put(t, ns, "A", "bad")
+	failed.reject(failed.latest())
+	failed.in.Exit = exitStopped
+	failed.checkIn()
+	good := revisions{n.put(t, ns, "OTHER", "1").Revision}
+
+	// Each batch passes, so that it has records, and then stops.
+	newInstance := func(command string) *playedInstance {
+		p := &playedInstance{tb: t, node: n, key: failed.key, in: checkIn{Command: command, Layers: []string{ns}, ID: "r1-a", Name: "a"}}
+		p.in.instanceStatus = instanceStatus{Running: good, Health: healthOK}
+		return p
+	}
+	for batch := range 4 {
+		var instances []*playedInstance
+		for i := range 100 {
+			instances = append(instances, newInstance(fmt.Sprint("job", batch, "-", i)))
+			if _, err := instances[i].checkIn(); err != nil {
+				t.Fatalf("batch %d, group %d: %v", batch, i, err)
+			}
+		}
+		for _, p := range instances {
+			p.pass(good)
+			p.in.Exit = exitStopped
+			p.checkIn()
+		}
+	}
+
+	// This group needs several decisions, and all others get one between any two of them.
+	live := newInstance("live")
+	live.pass(good)
+	n.put(t, ns, "B", "1")
+	live.pass(live.latest())
+	var listed []string
+	for _, v := range n.rollouts(t, adminKey, "").Items {
+		listed = append(listed, fmt.Sprint(v.Command, " ", v.State))
+	}
+	if slices.Contains(listed, "live paused") || slices.ContainsFunc(listed, func(text string) bool { return strings.HasPrefix(text, "job") }) {
+		t.Errorf("got %q, want no stopped group and no pause", listed)
+	}
+	failed.in.ID, failed.in.Exit = "r1-b", ""
+	failed.until(func(r groupView) bool { return r.Failure.Reason != "" })
+}
+
+// TestLockOutAfterStop checks that nothing warns about a revoked API key whose instances had stopped.
+func TestLockOutAfterStop(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "lock-stopped"
+	n.put(t, ns, "A", "1")
+	stopped := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
+	running := playInstance(t, n, n.addKey(t, ns+"-running", "reader", ns), ns)
+	stopped.in.Exit = exitStopped
+	stopped.checkIn()
+	running.checkIn() // so that it is locked out last
+	n.request(t, "DELETE", "/api/v1/keys/"+ns, "")
+	n.request(t, "DELETE", "/api/v1/keys/"+ns+"-running", "")
+	eventually(t, waitTimeout, func() error {
+		list := n.rollouts(t, adminKey, "namespace="+ns).LockedOut
+		if slices.ContainsFunc(list, func(v rolloutVerdict) bool { return v.Actor == ns }) {
+			t.Fatalf("got %+v, want no warning about the stopped group", list)
+		}
+		if len(list) == 0 {
+			return errors.New("no group is locked out")
+		}
+		return nil
+	})
 }

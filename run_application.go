@@ -1,10 +1,10 @@
 // This file holds the life cycle of the application's process: how it is started, signaled and
-// stopped, and what becomes of the processes that it leaves behind.
+// stopped.
 
 package main
 
 import (
-	"fmt"
+	"errors"
 	"os"
 	"os/signal"
 	"slices"
@@ -17,7 +17,7 @@ type phase int
 
 const (
 	phaseRunning     phase = iota
-	phaseRestarting        // the child was sent SIGTERM, and will be restarted with the current settings
+	phaseRestarting        // the child was sent its stop signal, and will be restarted with the current settings
 	phaseUpdating          // likewise, but with the settings that are the latest once it has exited
 	phaseInterrupted       // Ctrl-C was pressed, which the child may survive
 	phaseStopping          // the supervisor was asked to exit
@@ -31,14 +31,16 @@ func (p phase) isStopping() bool { return p == phaseInterrupted || p == phaseSto
 // phaseRunning.
 type application struct {
 	command     []string
+	stopSignal  syscall.Signal // asks the child to exit
 	killTimeout time.Duration
 	notices     *noticeQueue
 	systemd     *systemdProxy // set by open
 
 	child          *child
 	phase          phase
-	signalled      bool             // a signal was forwarded since the child received its settings
-	stopSignal     syscall.Signal   // SIGINT or SIGQUIT, if one arrived during a restart
+	forwarded      []syscall.Signal // since the child received its settings, except terminalSignals
+	forwardedAt    time.Time        // the last of those
+	stoppedWith    syscall.Signal   // what the supervisor was stopped with, if the child got stopSignal
 	killTimer      <-chan time.Time // receives when it is time to call kill
 	interruptTimer <-chan time.Time // in phaseInterrupted, receives when it is time to call resume
 }
@@ -52,12 +54,14 @@ func (a *application) isSidecar() bool { return len(a.command) == 0 }
 
 // start starts a child. If that fails, it prints the reason and returns an exitStatus.
 func (a *application) start(env map[string]string, signals signalInbox) error {
-	a.phase, a.signalled, a.stopSignal, a.killTimer, a.interruptTimer = phaseRunning, false, 0, nil, nil
+	a.phase = phaseRunning
+	a.forwarded, a.stoppedWith = nil, 0
+	a.killTimer, a.interruptTimer = nil, nil
 	cmd := newCommand(a.command, env)
 	a.systemd.prepare(cmd)
 
 	signals.restoreIgnored()
-	child, err := startChild(cmd)
+	child, err := startChild(cmd, a.stopSignal)
 	signals.catchAll()
 	if err != nil {
 		return reportStartError(a.command[0], err)
@@ -82,7 +86,8 @@ func (a *application) finish() error {
 
 // reload tells the child that it has new settings, unless sig is 0.
 func (a *application) reload(sig syscall.Signal) {
-	if a.signalled = false; sig != 0 {
+	a.forwarded = nil
+	if sig != 0 {
 		a.child.signal(sig)
 	}
 }
@@ -91,36 +96,60 @@ func (a *application) reload(sig syscall.Signal) {
 func (a *application) beginRestart(p phase) {
 	a.systemd.beginRestart()
 	a.phase, a.killTimer = p, time.After(a.killTimeout)
-	a.child.signal(syscall.SIGTERM)
+	a.child.signal(a.stopSignal)
 }
 
-// kill kills a child that has ignored the SIGTERM of a restart.
+// killAdvice ends the notice about a process that has outlasted -kill.
+const killAdvice = "raise -kill to wait longer, and have a start script run the server with exec"
+
+// kill kills a child that has ignored the stop signal of a restart.
 func (a *application) kill() {
-	a.notices.add("killing the application, which is still running %v after SIGTERM; raise -kill to wait longer", a.killTimeout)
+	a.notices.add("killing the application, which is still running %v after its stop signal; "+killAdvice, a.killTimeout)
 	a.child.signal(syscall.SIGKILL)
 }
 
-// forward passes a signal that the supervisor received on to the child.
+// forward passes a signal that the supervisor received on to the child. SIGTERM becomes its stop
+// signal.
 func (a *application) forward(sig syscall.Signal) {
-	a.signalled = a.signalled || !slices.Contains(terminalSignals, sig)
-	switch sig {
-	case syscall.SIGTERM: // the sender decides how long the child may take
-		a.phase, a.interruptTimer, a.killTimer = phaseStopping, nil, nil
-		a.systemd.beginStop()
-	case syscall.SIGINT, syscall.SIGQUIT:
-		if a.phase.isRestarting() {
-			a.stopSignal = sig
+	if !slices.Contains(terminalSignals, sig) {
+		a.forwardedAt = time.Now()
+		if !slices.Contains(a.forwarded, sig) {
+			a.forwarded = append(a.forwarded, sig)
 		}
-		if a.child.sharesGroup && inForeground() {
-			if a.phase != phaseStopping {
-				a.phase, a.interruptTimer = phaseInterrupted, time.After(a.killTimeout)
-			}
-			return // the terminal has signalled the child too
-		}
-		a.phase, a.interruptTimer = phaseStopping, nil // a request to stop, however long that takes
 	}
-	a.child.signal(sig)
+	isInterrupt := sig == syscall.SIGINT || sig == syscall.SIGQUIT
+	if isInterrupt && a.phase.isRestarting() {
+		a.stoppedWith = sig
+	}
+	switch {
+	case isInterrupt && a.child.sharesGroup && inForeground(): // the terminal has signalled the child too
+		if a.phase != phaseStopping {
+			a.phase, a.interruptTimer = phaseInterrupted, time.After(a.killTimeout)
+		}
+	case sig == a.stopSignal && isResize(sig): // it would stop the child
+	case sig == syscall.SIGTERM, sig == a.stopSignal: // the sender decides how long the child may take
+		if a.phase != phaseStopping && a.stopSignal != syscall.SIGTERM {
+			time.AfterFunc(a.killTimeout, a.noteSlowStop)
+		}
+		a.phase, a.stoppedWith = phaseStopping, sig
+		a.interruptTimer, a.killTimer = nil, nil
+		a.systemd.beginStop()
+		a.child.signal(a.stopSignal)
+	case isInterrupt: // a request to stop, however long that takes
+		a.phase, a.interruptTimer = phaseStopping, nil
+		a.child.signal(sig)
+	default:
+		a.child.signal(sig)
+	}
 }
+
+// noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.
+func (a *application) noteSlowStop() {
+	a.notices.add("still waiting for the application, %v after its stop signal; a start script must run the server with exec", a.killTimeout)
+}
+
+// isResize reports whether a signal may only mean that the terminal has changed its size.
+func isResize(sig syscall.Signal) bool { return slices.Contains(terminalSignals, sig) && hasTerminal() }
 
 // resume concludes that the child has survived Ctrl-C.
 func (a *application) resume() { a.phase, a.interruptTimer = phaseRunning, nil }
@@ -132,17 +161,27 @@ func (a *application) followSuspension() {
 	}
 }
 
-// wasStoppedByUser reports whether a signal from outside explains why the child exited with err.
+// wasStoppedByUser reports whether a signal from outside explains why the child exited with err. One
+// that the child has survived for a second explains nothing.
 func (a *application) wasStoppedByUser(err error, reloadSignal syscall.Signal) bool {
-	hungUp := err == signalError(syscall.SIGHUP) && reloadSignal != syscall.SIGHUP // not a failed reload
-	return a.signalled || hungUp || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
+	if a.forwarded != nil && a.child.exitedAt.Sub(a.forwardedAt) <= time.Second {
+		return true
+	}
+	status, _ := errors.AsType[exitStatus](err)
+	if slices.Contains(a.forwarded, syscall.Signal(status-128)) { // as a JVM or a shell reports it
+		return true
+	}
+	fatal, _ := errors.AsType[signalError](err)
+	sig := syscall.Signal(fatal)
+	hungUp := sig == syscall.SIGHUP && reloadSignal != syscall.SIGHUP // not a failed reload
+	return hungUp || sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == a.stopSignal || slices.Contains(a.forwarded, sig)
 }
 
 // stopError returns what the supervisor exits with, given that the child of a stopping application
-// exited with err. It hides the SIGTERM of a restart that the user has interrupted.
+// exited with err. The user's signal takes the place of the one that the supervisor has chosen.
 func (a *application) stopError(err error) error {
-	if a.stopSignal != 0 && err == signalError(syscall.SIGTERM) {
-		return signalError(a.stopSignal)
+	if a.stoppedWith != 0 && err == signalError(a.stopSignal) {
+		return signalError(a.stoppedWith)
 	}
 	return err
 }
@@ -150,12 +189,13 @@ func (a *application) stopError(err error) error {
 // A signalInbox receives the signals that are sent to the supervisor.
 type signalInbox struct {
 	received chan os.Signal
-	ignored  []os.Signal // signals that the child inherits as ignored, as under nohup
+	ignored  []os.Signal    // signals that the child inherits as ignored, as under nohup
+	stop     syscall.Signal // -stop-signal
 }
 
 // newSignalInbox returns an inbox that catches nothing yet.
-func newSignalInbox() signalInbox {
-	return signalInbox{make(chan os.Signal, 8), ignoredSignals()}
+func newSignalInbox(stop syscall.Signal) signalInbox {
+	return signalInbox{make(chan os.Signal, 8), ignoredSignals(), stop}
 }
 
 // catchAll catches every signal that can be forwarded.
@@ -174,6 +214,9 @@ func (b signalInbox) restoreIgnored() {
 // stopSignals returns the signals that ask the supervisor to exit.
 func (b signalInbox) stopSignals() []os.Signal {
 	all := []os.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}
+	if !isResize(b.stop) {
+		all = append(all, b.stop)
+	}
 	return slices.DeleteFunc(all, func(sig os.Signal) bool { return slices.Contains(b.ignored, sig) })
 }
 
@@ -186,110 +229,4 @@ func (b signalInbox) pendingStop() error {
 		}
 	}
 	return nil
-}
-
-// A reaper looks after the descendants of the child, which this process adopts when their parents
-// exit.
-type reaper struct {
-	wake        chan os.Signal // receives when any child exits or stops, and when reap must try again
-	preexisting []int          // descendants that the child did not start
-	probe       *healthProbe   // waits for its own commands; may be nil
-}
-
-// newReaper must be called before the first child starts.
-func newReaper(probe *healthProbe) reaper {
-	return reaper{becomeSubreaper(), descendants(0, nil), probe}
-}
-
-// reap reaps the orphans that have exited. No further SIGCHLD announces those that are hidden
-// behind the child or a probe, so it arranges to be called again once that has been waited for.
-func (r reaper) reap(c *child) {
-	if r.probe.reapOrphans(c.pid()) {
-		return
-	}
-	time.AfterFunc(100*time.Millisecond, func() {
-		select {
-		case r.wake <- nil:
-		default:
-		}
-	})
-}
-
-// killDescendants terminates the processes that the child left behind.
-func (r reaper) killDescendants(c *child, timeout time.Duration) {
-	child := c.pid()
-	for _, pid := range descendants(child, r.preexisting) {
-		terminate(pid)
-	}
-
-	kills := 0
-	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		reapOrphans() // the child and the probes have been waited for
-		remaining := descendants(child, r.preexisting)
-		if len(remaining) == 0 || kills > 50 { // give up after a second of SIGKILLs
-			return
-		}
-		if time.Since(start) > timeout {
-			kills++
-			for _, pid := range remaining {
-				signalProcess(pid, syscall.SIGKILL)
-			}
-		}
-	}
-}
-
-// A reloader tracks what limits a child that takes changes without a restart: it needs time to
-// install its signal handler, and it keeps the variables that it was started with.
-type reloader struct {
-	signal  syscall.Signal // 0 for none
-	started layers         // what the child was started with; nil for a sidecar
-	readyAt time.Time      // when it may be sent the signal
-	stale   []string       // by layer, a reason that names the variables that it lacks
-}
-
-// noteStart records that a child starts with ls, and is given the startup time to get ready.
-func (r *reloader) noteStart(ls layers, startup time.Duration) {
-	for i, l := range r.started {
-		if l.isDeleted() && ls[i].isDeleted() { // the first start has had the layer's own note
-			warnf("%s", deletedLayerNote(l.ns))
-		}
-	}
-	r.started, r.stale, r.readyAt = ls, nil, time.Now().Add(startup)
-}
-
-// hold returns how much longer the child may lack a handler for the signal.
-func (r *reloader) hold() time.Duration {
-	if r.signal == 0 {
-		return 0
-	}
-	return max(time.Until(r.readyAt), 0)
-}
-
-// findStaleVariables records and warns about the variables that the child lacks. Without files, an
-// application that takes a signal reads its own settings, so its variables do not matter.
-func (r *reloader) findStaleVariables(current layers, notices *noticeQueue) {
-	if r.started == nil || current[0].delivery.files == nil {
-		return
-	}
-	const format = "the application gets these variables only at its next start: %s"
-	all := changedNames(r.started.commandEnv(), current.commandEnv())
-	if all != nil {
-		notices.add(format, shellJoin(all))
-	}
-	r.stale = make([]string, len(current))
-	for i := range r.stale { // a report must not name the settings of another layer
-		own := changedNames(r.started[i].alone().commandEnv(), current[i].alone().commandEnv())
-		own = slices.DeleteFunc(own, func(name string) bool { return !slices.Contains(all, name) })
-		if len(own) > 0 {
-			r.stale[i] = fmt.Sprintf(format, shellJoin(own))
-		}
-	}
-}
-
-// staleReason returns the reason for the report of one layer, or "".
-func (r *reloader) staleReason(index int) string {
-	if r.stale == nil {
-		return ""
-	}
-	return r.stale[index]
 }

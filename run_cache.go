@@ -15,7 +15,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -242,10 +241,7 @@ func tryDecrypt(v typedValue) typedValue {
 }
 
 // revision returns the revision of the namespace, or 0 if it was deleted.
-func (l layer) revision() uint64 {
-	revision, _ := strconv.ParseUint(strings.Trim(l.ETag, `"`), 10, 64)
-	return revision
-}
+func (l layer) revision() uint64 { return namespaceVersion{etag: l.ETag}.lastChange() }
 
 // env merges the layers into one set of environment variables.
 func (ls layers) env() map[string]string {

@@ -20,6 +20,7 @@ import (
 type child struct {
 	cmd         *exec.Cmd
 	exited      chan struct{} // closed when the process has exited
+	exitedAt    time.Time     // set before that
 	sharesGroup bool          // it is in the supervisor's process group
 }
 
@@ -65,14 +66,19 @@ func lookPathIn(path, command string) string {
 // startChild starts cmd. On a terminal the child stays in this process group, so that job control,
 // make and scripts treat both processes as one. Otherwise it gets its own group, so that a signal
 // to this group does not reach it twice.
-func startChild(cmd *exec.Cmd) (*child, error) {
-	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal()}
+//
+// So does a server that stops on SIGWINCH or SIGQUIT. Otherwise a resize would stop it, and the
+// supervisor could not tell whether the terminal has sent it a SIGQUIT already.
+func startChild(cmd *exec.Cmd, stopSignal syscall.Signal) (*child, error) {
+	needsOwnGroup := stopSignal == syscall.SIGQUIT || isResize(stopSignal)
+	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal() && !needsOwnGroup}
 	setProcAttr(cmd, !c.sharesGroup)
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
 		cmd.Wait()
+		c.exitedAt = time.Now()
 		close(c.exited)
 	}()
 	return c, nil

@@ -216,3 +216,35 @@ func TestStaleVariableReasons(t *testing.T) {
 		t.Errorf("got reasons %q, want one variable in each", r.stale)
 	}
 }
+
+// TestStaleSecretNames checks that neither a report nor the log names a field of a secret.
+func TestStaleSecretNames(t *testing.T) {
+	t.Parallel()
+	with := func(field string) layers {
+		l := layer{Entries: map[string]typedValue{"Db/Logins": {secretHeader + "\n", "string"}}, delivery: delivery{dotnet: true}}
+		l.keys = map[string]typedValue{"Db/Logins": {`{"` + field + `":"x"}`, "json"}}
+		return layers{l}
+	}
+	r := reloader{started: with("ana")}
+	r.findStaleVariables(with("bob"), new(noticeQueue))
+	if !strings.HasSuffix(r.stale[0], ": Db/Logins") {
+		t.Errorf("got the reason %q, want only the stored key", r.stale[0])
+	}
+}
+
+// TestValidateScript checks that a script gets the path of the file, although the command line does
+// not mention it.
+func TestValidateScript(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "validate-script"
+	s := newShell(t, adminKey, n)
+	writeFile(t, filepath.Join(s.dir, "check"), `[ "$CONFMAN_FILE" -ef conf ] && ! grep -q broken "$CONFMAN_FILE"`)
+	args := []string{"run", "-once", "-file", "conf=conf", "-validate", "sh check", ns}
+	n.put(t, ns, "conf", "fine")
+	s.mustRun(args...)
+	n.put(t, ns, "conf", "broken")
+	s.mustFail(1, "-validate", args...)
+	if got := text(t, filepath.Join(s.dir, "conf")); got != "fine" {
+		t.Errorf("the file holds %q, want the previous contents", got)
+	}
+}

@@ -281,12 +281,12 @@ func TestRunKillsDescendants(t *testing.T) {
 
 	// SIGTERM cancels the kill timer of a restart in progress, because the sender now controls the
 	// timeout.
-	child, err := startChild(newCommand([]string{"true"}, nil))
+	child, err := startChild(newCommand([]string{"true"}, nil), syscall.SIGTERM)
 	if err != nil {
 		t.Fatal(err)
 	}
 	<-child.exited
-	p := &application{phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
+	p := &application{stopSignal: syscall.SIGTERM, phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
 	if p.forward(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
 		t.Errorf("after SIGTERM: got %+v, want phaseStopping and no kill timer", p)
 	}

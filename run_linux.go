@@ -118,6 +118,27 @@ func descendants(_ int, exclude []int) (pids []int) {
 	return pids
 }
 
+// isAdopted reports whether this process has become the parent of one of the child's descendants.
+func isAdopted(pid int) bool {
+	parent, _ := parentPID(pid)
+	return parent == os.Getpid()
+}
+
+// detachedOrphans returns, by PID, the names of the live children that are in another session.
+func detachedOrphans() map[int]string {
+	if !hasChildren() {
+		return nil
+	}
+	names := map[int]string{}
+	session, _ := unix.Getsid(0)
+	for _, p := range processes() {
+		if p.parent == os.Getpid() && p.session != session && !p.zombie {
+			names[p.pid] = p.name
+		}
+	}
+	return names
+}
+
 // hasChildren reports whether this process has any children. It is cheaper than scanning /proc.
 func hasChildren() bool {
 	return unix.Waitid(unix.P_ALL, 0, nil, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != unix.ECHILD
@@ -126,6 +147,7 @@ func hasChildren() bool {
 // A process holds the relevant fields of /proc/PID/stat.
 type process struct {
 	pid, parent, session int
+	name                 string
 	zombie               bool
 }
 
@@ -155,10 +177,14 @@ func readProcess(pid int) (process, error) {
 		return process{}, err
 	}
 	// 4712 (command name) S 4711 4712 4600 ...
-	p := process{pid: pid}
+	head, tail := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
+	if head < 0 || tail < head {
+		return process{}, fmt.Errorf("process %d has no name", pid)
+	}
+	p := process{pid: pid, name: string(stat[head+1 : tail])}
 	var state string
 	var group int
-	_, err = fmt.Sscan(string(stat[bytes.LastIndexByte(stat, ')')+1:]), &state, &p.parent, &group, &p.session)
+	_, err = fmt.Sscan(string(stat[tail+1:]), &state, &p.parent, &group, &p.session)
 	p.zombie = state == "Z"
 	return p, err
 }

@@ -18,6 +18,11 @@ func becomeSubreaper() chan os.Signal { return nil }
 
 func reapOrphans(...int) (isDone bool) { return true }
 
+// isAdopted returns true, because the descendants can only be signaled together.
+func isAdopted(int) bool { return true }
+
+func detachedOrphans() map[int]string { return nil }
+
 func suspendWithChild(int) {}
 
 // watchInput fails, because only Linux reports that another process has read from a pipe.

@@ -207,3 +207,105 @@ func TestReportsAfterReplacement(t *testing.T) {
 		}
 	}
 }
+
+// passAndStop leaves an empty group that has passed the current settings.
+func (n *node) passAndStop(t *testing.T, key, ns string) {
+	t.Helper()
+	first := startRolling(t, key, n, ns)
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	first.waitForNote("1")
+	first.stop(7)
+	eventually(t, waitTimeout, func() error {
+		if list := n.rollouts(t, key, "namespace="+ns); len(list.Items) > 0 {
+			return fmt.Errorf("got %+v, want an empty group", list)
+		}
+		return nil
+	})
+}
+
+// TestRunRollingFromZero checks that hosts without a cache survive a crashing value that was written
+// while no instance ran, and have it rolled back.
+func TestRunRollingFromZero(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rolling-from-zero"
+	n.put(t, ns, "LEVEL", "1")
+	key := n.addKey(t, ns, "app", ns)
+	n.passAndStop(t, key, ns)
+
+	n.put(t, ns, "LEVEL", "bad")
+	group := []*service{startRolling(t, key, n, ns), startRolling(t, key, n, ns)}
+	n.waitForRollout(t, ns, rolloutComplete, 2)
+	if e := n.lastEvent(t, ns); e.Actor != ns || *e.NewValue != "1" {
+		t.Errorf("got %+v, want a rollback by the application", e)
+	}
+	for _, svc := range group {
+		svc.waitForNote("1")
+	}
+}
+
+// TestRunRollingAfterMove checks that a new instance which fails its probe with and without a change
+// ends up with the change.
+func TestRunRollingAfterMove(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rolling-moved"
+	n.put(t, ns, "LEVEL", "1")
+	key := n.addKey(t, ns, "app", ns)
+	n.passAndStop(t, key, ns)
+	n.put(t, ns, "LEVEL", "2")
+	svc := startRolling(t, key, n, "-probe", `[ "$LEVEL" = 2 ] && [ -e ready ]`, ns)
+	svc.waitForStderr("previous settings")
+	writeFile(t, svc.cmd.Dir+"/ready", "")
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	svc.waitForNote("2")
+}
+
+// TestRunRollingRefused checks that an instance tells a refusal from an unreachable leader.
+func TestRunRollingRefused(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rolling-refused"
+	n.put(t, ns, "LEVEL", "1")
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != rolloutsPath {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Confman-Node", n.id)
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(http.StatusTooManyRequests)
+		fmt.Fprint(w, `{"status":429,"detail":"no room"}`)
+	})
+	svc := startRolling(t, adminKey, &node{url: url}, ns)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	newShell(t, adminKey, n).waitForPrograms(ns, "too many groups")
+	svc.waitForStderr("no room")
+}
+
+// TestWaitErrorIsShort checks that a change which fails in several groups gives one short line for
+// each, and the next command once.
+func TestWaitErrorIsShort(t *testing.T) {
+	t.Parallel()
+	n, base := sharedNode(t), "short-base"
+	n.put(t, base, "URL", "plain")
+	names := []string{"short-web", "short-api", "short-jobs"}
+	for _, ns := range names {
+		n.put(t, ns, "LEVEL", "1")
+		startRolling(t, n.addKey(t, ns, "reader", base, ns), n, "-expand", base+","+ns)
+	}
+	for _, ns := range names {
+		n.waitForRollout(t, ns, rolloutComplete, 1)
+	}
+	revision := n.put(t, base, "URL", "${MISSING}").Revision
+	for _, ns := range names {
+		n.waitForRollout(t, ns, rolloutFailed, 1)
+	}
+
+	code, _, stderr := newShell(t, adminKey, n).run("", "set", base, "URL=${MISSING}", "-wait", "1m")
+	lines := strings.Split(strings.TrimSpace(stderr), "\n")
+	isLong := func(line string) bool { return len(line) > 130 }
+	undo := fmt.Sprintf("confman undo %s %d", base, revision)
+	if code != 1 || len(lines) != len(names)+1 || slices.ContainsFunc(lines, isLong) || strings.Count(stderr, undo) != 1 {
+		t.Errorf("got status %d and\n%s", code, stderr)
+	}
+}

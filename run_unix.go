@@ -24,6 +24,12 @@ var reloadSignals = map[string]syscall.Signal{
 	"USR1": syscall.SIGUSR1, "USR2": syscall.SIGUSR2,
 }
 
+// stopSignalNames are the valid values of -stop-signal.
+var stopSignalNames = map[string]syscall.Signal{
+	"TERM": syscall.SIGTERM, "INT": syscall.SIGINT, "QUIT": syscall.SIGQUIT, "HUP": syscall.SIGHUP,
+	"USR1": syscall.SIGUSR1, "USR2": syscall.SIGUSR2, "WINCH": syscall.SIGWINCH,
+}
+
 // forwardedSignals are the signals that the supervisor passes on to the child.
 var forwardedSignals = func() (all []os.Signal) {
 	excluded := []syscall.Signal{

@@ -243,9 +243,10 @@ type settingsState struct {
 	failures  []string // by layer, why the latest settings were rejected; nil if they were not
 }
 
+const maxFallbacks = 10 // a child whose settings change constantly never leaves probation
+
 // advance switches to the latest settings and keeps the current ones as a fallback.
 func (s *settingsState) advance() {
-	const maxFallbacks = 10 // a child whose settings change constantly never leaves probation
 	s.fallbacks = append(s.fallbacks[max(0, len(s.fallbacks)-maxFallbacks):], s.current)
 	s.markCurrent()
 }

@@ -20,6 +20,7 @@ const envCaseSensitive = false
 var (
 	forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
 	reloadSignals    map[string]syscall.Signal // Windows has none
+	stopSignalNames  map[string]syscall.Signal // likewise
 	terminalSignals  []syscall.Signal
 )
 

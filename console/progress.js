@@ -49,14 +49,16 @@ function assess({ns, revision, before}, now) {
   // An instance that has passed may have died since, or moved on to other values.
   const isUp = item => item.state !== 'failed'
   const isUpdated = item => isUp(item) && !(item.revision >= now.replacedIn)
+  const starting = group => group.starting ?? 0 // these have started with the change, and are not awaited
   const passed = group => {
     const hasBegun = group.outcome !== 'replaced' && layerOf(group, ns).target >= revision
     const up = now.items.filter(item => isMemberOf(item)(group) && isUp(item))
-    return Math.min(group.outcome === 'passed' ? group.size : hasBegun ? group.passed : 0, up.length)
+    return Math.min(group.outcome === 'passed' ? group.size - starting(group) : hasBegun ? group.passed : 0, up.length)
   }
   const formerSize = group => before.groups.find(({idPrefix}) => idPrefix === group.idPrefix)?.size ?? 0
   const updated = others.running.filter(isUpdated).length + sum(now.groups, passed)
-  const total = others.total + sum([...now.groups, ...vanished], group => Math.max(group.size, formerSize(group)))
+  const awaited = group => Math.max(group.size, formerSize(group)) - starting(group)
+  const total = others.total + sum([...now.groups, ...vanished], awaited)
   const progress = [
     total > 0 && `${updated} of ${count(total, 'instance')} updated`,
     now.replacedIn && updated < total && `Revision ${now.replacedIn} has changed its settings again`,

@@ -114,11 +114,11 @@ groups:
           summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
       - alert: ConfmanRolloutStopped
-        expr: max by (job, state) (confman_rollouts) > 0
+        expr: sum by (job) (max by (job, state) (confman_rollouts)) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} rollouts of {{ $labels.job }} are {{ $labels.state }}."
+          summary: "{{ $value }} rollouts of {{ $labels.job }} are paused or have failed."
           description: "The stored settings have not reached every instance. confman status names the change and the reason."
       - alert: ConfmanInstancesFail
         expr: sum by (job) (confman_failed_programs) > 0

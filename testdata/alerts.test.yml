@@ -64,11 +64,14 @@ tests:
               summary: "The certificate of node1 expires in 13d 0h 0m 0s."
               description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
 
-  # A rollout that is rolled back within seconds needs nobody. One that stays failed does.
+  # A rollout that is rolled back within seconds needs nobody. One that stays stopped does, even if a
+  # crash loop keeps changing its state.
   - interval: 15s
     input_series:
       - series: 'confman_rollouts{job="confman", instance="node1", state="failed"}'
-        values: 0 1 0x6 1x30
+        values: 0 1 0x6 1x8 0 1 0 1x17
+      - series: 'confman_rollouts{job="confman", instance="node1", state="paused"}'
+        values: 0x17 1 0 1 0x17
       - series: 'confman_failed_programs{job="confman", instance="node2"}'
         values: 2x40
     alert_rule_test:
@@ -76,9 +79,9 @@ tests:
       - alertname: ConfmanRolloutStopped
         eval_time: 5m
         exp_alerts:
-          - exp_labels: {job: confman, state: failed, severity: warning}
+          - exp_labels: {job: confman, severity: warning}
             exp_annotations:
-              summary: "1 rollouts of confman are failed."
+              summary: "1 rollouts of confman are paused or have failed."
               description: "The stored settings have not reached every instance. confman status names the change and the reason."
       - {alertname: ConfmanInstancesFail, eval_time: 2m}
       - alertname: ConfmanInstancesFail

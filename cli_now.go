@@ -1,0 +1,165 @@
+// This file holds the CLI's part of -now. The rules are the leader's, in rollout_override.go.
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// restate submits a write that changes nothing, so that values which are already stored skip their
+// rollout too.
+func (c *cli) restate(ctx context.Context, w writeRequest, preview writeResult, programs []runningProgram) error {
+	if err := c.confirmChanges(w.ns, "These values are already stored. Give them to every instance now?"); err != nil {
+		return err
+	}
+	w.ifMatch = &preview.version
+	return c.makeChange(ctx, w, programs, func(result *writeResult) error {
+		result.Notes = withoutStrings(result.Notes, preview.Notes)
+		return nil
+	})
+}
+
+// hasHistory reports whether the audit log has an event for a key.
+func (c *cli) hasHistory(ctx context.Context, ns, key string) bool {
+	for _, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1"}) {
+		return err == nil
+	}
+	return false
+}
+
+// lastOverride returns the keys of a namespace's latest revision, with their values, if it was written
+// with -now. A file lists every key, so only these tell a repeated "apply -now" what it is about.
+func (c *cli) lastOverride(ctx context.Context, ns string, current namespaceData) (restated []change, _ error) {
+	if !current.version.exists() {
+		return nil, nil
+	}
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns}) {
+		if err != nil {
+			return nil, err
+		}
+		if e.Revision != current.version.lastChange() || e.Key == "" || !strings.HasSuffix(e.Comment, overrideComment) {
+			break
+		}
+		ch := change{Key: e.Key}
+		if stored, ok := current.entries[e.Key]; ok {
+			ch.Value, ch.Type = &stored.Value, stored.Type
+		}
+		restated = append(restated, ch)
+	}
+	return restated, nil
+}
+
+// checkDelivered follows an apply. With -now, it fails if a file had nothing to write, although a group
+// has yet to pass what is stored. Those may be the very values that the user needs.
+func (c *cli) checkDelivered(ctx context.Context, plans []plan) error {
+	if !c.now {
+		return nil
+	}
+	verdicts, err := c.knownRollouts(ctx)
+	if err != nil {
+		return fmt.Errorf("cannot get the rollout status: %w", err)
+	}
+	var skipped []string
+	for _, p := range plans {
+		hasUnpassed := func(g rolloutVerdict) bool { return len(g.layer(p.ns).Changes) > 0 }
+		if len(p.differences)+len(p.restated) == 0 && slices.ContainsFunc(verdicts.Items, hasUnpassed) {
+			skipped = append(skipped, p.ns)
+		}
+	}
+	if skipped == nil {
+		return nil
+	}
+	return fmt.Errorf(`-now has not delivered the earlier changes to %s; if they cannot wait, name their keys with "confman set -now"`,
+		joinKeys(skipped))
+}
+
+// warnUnreached follows a write with -now. It names the applications that have no group, and so check
+// the change as they do any other. The server's notes name the groups that it does not reach.
+func (c *cli) warnUnreached(ctx context.Context, ns string) {
+	programs, unread, err := c.listPrograms(ctx, ns, 0)
+	if isNotFound(err) {
+		return
+	}
+	if err != nil || len(unread) > 0 {
+		warnf(`could not list every instance, so -now may not reach all; see "confman programs %s"`, ns)
+	}
+	var synced, others []runningProgram
+	for _, p := range programs {
+		switch {
+		case p.isSyncedObject():
+			synced = append(synced, p)
+		case !p.isRolling() && p.State != stateNextStart:
+			others = append(others, p)
+		}
+	}
+	if synced != nil {
+		warnf(`"confman sync" ignores -now, and restores the previous data if pods fail: %s`, sanitize(formatProgramNames(synced)))
+	}
+	if others != nil {
+		warnf("instances without -rolling ignore -now, and drop the change if they fail: %s", sanitize(formatProgramNames(others)))
+	}
+}
+
+// byDelivery returns the verdicts with the outcome of an override in the place of that of a rollout.
+// The groups that it has not reached keep theirs.
+func byDelivery(groups []rolloutVerdict) []rolloutVerdict {
+	groups = slices.Clone(groups)
+	for i, g := range groups {
+		d := g.Delivery
+		if d == nil {
+			groups[i].Failing = 0 // or its description would suggest -now
+			continue
+		}
+		g.Outcome = d.Outcome
+		g.Passed = d.Count
+		g.Starting = 0
+		g.State, g.Reason = rolloutInProgress, ""
+		// Drop the details of an earlier failure.
+		g.LastFailure = d.Reason
+		g.Kept = ""
+		g.Layers = slices.Clone(g.Layers)
+		for j, l := range g.Layers {
+			g.Layers[j] = layerVerdict{Namespace: l.Namespace, Refused: l.Refused}
+		}
+		groups[i] = g
+	}
+	return groups
+}
+
+// nextStepAfterOverride says how to undo a write with -now that has failed. The cause may be an earlier
+// one, whose values it includes.
+func (r rollout) nextStepAfterOverride(rel release) string {
+	const undoOne = `new instances start with the change until you run "confman undo %s %d -now"`
+	groups := r.groupsWith(changeFailed)
+	if groups == nil {
+		return fmt.Sprintf(undoOne, rel.ns, rel.revision)
+	}
+	ns := rel.ns
+	oldest := rolloutChange{Revision: rel.revision}
+	suspects := 0
+	for _, l := range groups[0].Layers {
+		suspects += len(l.Refused)
+		if len(l.Refused) > 0 && l.Refused[0].Revision <= oldest.Revision {
+			ns = l.Namespace
+			oldest = l.Refused[0]
+		}
+	}
+	if suspects <= 1 || oldest.Keys == nil {
+		return fmt.Sprintf(undoOne, ns, oldest.Revision)
+	}
+	return fmt.Sprintf(`new instances start with the cause, which is among %s; undo the oldest with "%s -now"`,
+		groups[0].failedChanges(), restoreCommand(ns, oldest.Revision-1, oldest.Keys))
+}
+
+// warnFailingProbes warns about the instances that an override has reached, but that are not healthy.
+func (r rollout) warnFailingProbes() {
+	for _, g := range r.groups {
+		if g.Delivery != nil && g.Delivery.Failing > 0 {
+			warnf("%s", sanitize(fmt.Sprintf("%d of %d instances of %s have the change, but fail their probe",
+				g.Delivery.Failing, g.Size, groupName(g.Command, g.Actor))))
+		}
+	}
+}
