@@ -52,6 +52,10 @@ func TestLastGood(t *testing.T) {
 		return nil
 	})
 	want(job, "3 2")
+
+	// Once an instance has started with that change, it is on trial.
+	startRolling(t, key, n, "-healthy", "1h", layers).waitForNote("3")
+	want(job, "2 2")
 }
 
 // TestLastGoodOfSeveralGroups checks that a job waits for the slowest group, and follows one without
