@@ -64,7 +64,10 @@ func (c *cli) checkDelivered(ctx context.Context, plans []plan) error {
 	}
 	var skipped []string
 	for _, p := range plans {
-		hasUnpassed := func(g rolloutVerdict) bool { return len(g.layer(p.ns).Changes) > 0 }
+		hasUnpassed := func(g rolloutVerdict) bool {
+			l := g.layer(p.ns)
+			return l.Namespace == p.ns && l.Good < p.current.version.lastChange()
+		}
 		if len(p.differences)+len(p.restated) == 0 && slices.ContainsFunc(verdicts.Items, hasUnpassed) {
 			skipped = append(skipped, p.ns)
 		}

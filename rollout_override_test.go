@@ -449,6 +449,29 @@ func TestNowAfterStall(t *testing.T) {
 	}
 }
 
+// TestApplyNowWithUnchangedFile checks that "apply -now" succeeds only if the groups have passed the
+// values of an unchanged file, also if no rollout has those on trial.
+func TestApplyNowWithUnchangedFile(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	ns := "unchanged-file"
+	other := "changed-file"
+	n.put(t, ns, "LEVEL", "1")
+	startRolling(t, adminKey, n, "-probe", "false", ns)
+	n.waitForRollout(t, ns, rolloutPaused, 1)
+	s := newShell(t, adminKey, n)
+	apply := func(status int, value string) {
+		t.Helper()
+		writeFile(t, filepath.Join(s.dir, other+".env"), "A="+value+"\n")
+		s.wantExit(status, "", "apply "+ns+".env "+other+".env -y -now", "1 changed")
+	}
+	writeFile(t, filepath.Join(s.dir, ns+".env"), "LEVEL=2\n")
+	n.put(t, ns, "LEVEL", "2")
+	apply(1, "before")
+	s.wantExit(0, "", "set "+ns+" LEVEL=2 -now")
+	apply(0, "after")
+}
+
 // loseOverride returns the URL of a proxy that leaves the first write with ?now as a leader does that
 // dies before it stores the records: committed, and without a response. It calls die at that point.
 func loseOverride(t *testing.T, n *node, die func()) string {
