@@ -153,7 +153,8 @@ func (r rollout) nextStepAfterOverride(rel release) string {
 	if suspects <= 1 || oldest.Keys == nil {
 		return fmt.Sprintf(undoOne, ns, oldest.Revision)
 	}
-	return fmt.Sprintf(`new instances start with the cause, which is among %s; undo the oldest with "%s -now"`,
+	return fmt.Sprintf(`new instances start with the cause, which is among %s; undo the oldest with "%s -now", `+
+		"and set its values again if that does not help",
 		groups[0].failedChanges(), restoreCommand(ns, oldest.Revision-1, oldest.Keys))
 }
 

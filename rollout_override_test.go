@@ -299,18 +299,65 @@ func TestRefusedChanges(t *testing.T) {
 		p.in.Override = p.record.Override
 		p.in.Tried, p.in.Outcome = p.record.Good, trialInvalid
 		p.until(func(groupView) bool { return true })
-		var keys []string
-		for _, change := range n.rollouts(t, p.key, "").Items[0].layer(ns).Refused {
-			keys = append(keys, change.Keys...)
-		}
-		if fmt.Sprint(keys) != step.want {
-			t.Errorf("after %s: got the suspects %v, want %s", step.write, keys, step.want)
+		if got := p.suspects(ns); got != step.want {
+			t.Errorf("after %s: got the suspects %s, want %s", step.write, got, step.want)
 		}
 	}
 	seen := n.rollouts(t, n.addKey(t, base, "reader", base), "").Items[0]
 	if !seen.HiddenChanges || seen.failedChanges() != "" {
 		t.Errorf("a reader of the other layer sees %+v", seen)
 	}
+}
+
+// TestSuspectsInCrashLoop checks that the suspects reach back to the last settings with which an
+// instance has stayed up, although that instance has gone.
+func TestSuspectsInCrashLoop(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for name, test := range map[string]struct {
+		first instanceHealth // with the first override
+		exit  exitState      // with the second; if empty, it returns to the first
+		want  string
+	}{
+		"down":      {healthTrying, exitCrashed, "[A B]"},
+		"returning": {healthTrying, "", "[A B]"},
+		"stayed-up": {healthFailing, exitCrashed, "[B]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "crash-loop-" + name
+			n.put(t, ns, "A", "1")
+			p := playInstance(t, n, n.addKey(t, ns, "app", ns), ns)
+			n.writeNow(t, ns, `PATCH /api/v1/config/NS {"A":"2"}`, http.StatusOK)
+			p.wantOverridden(true)
+			p.in.Running = p.record.Good
+			p.in.Health = test.first
+			n.writeNow(t, ns, `PATCH /api/v1/config/NS {"B":"2"}`, http.StatusOK)
+			p.wantOverridden(true)
+			p.in.Override = p.record.Override
+			p.in.Tried = p.record.Good
+			p.in.Health = healthTrying
+			p.in.Exit = test.exit
+			p.wantOverridden(true)
+			if test.exit != "" {
+				n.waitForRollout(t, ns, rolloutFailed, 0)
+			}
+			if got := p.suspects(ns); got != test.want {
+				t.Errorf("got the suspects %s, want %s", got, test.want)
+			}
+		})
+	}
+}
+
+// suspects returns the keys of the refused changes of a layer, as in "[A B]".
+func (p *playedInstance) suspects(ns string) string {
+	var keys []string
+	for _, g := range p.node.rollouts(p.tb, p.key, "").Items {
+		for _, change := range g.layer(ns).Refused {
+			keys = append(keys, change.Keys...)
+		}
+	}
+	return fmt.Sprint(keys)
 }
 
 // TestNowBeforeFirstPass checks that an instance which has never passed its probe survives an override
