@@ -406,10 +406,14 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 			line: `bash script`, stages: []stage{{"ready", "\x03"}}},
 		{name: "make", needs: "make", isService: true, files: map[string]string{"Makefile": "all:\n\t$(RUN) sh -c 'ready; exec sleep 60'\n\tnote next\n"},
 			line: `make`, stages: []stage{{"ready", "\x03"}}},
+		// The terminal sends SIGINT some time after Ctrl-C, so the programs must run until it has
+		// arrived. Without a trap, bash dies of a SIGINT that arrives before it has begun to wait.
 		{name: "two programs at once", isService: true,
-			files: map[string]string{"script": `$RUN sh -c 'note first; go' & $RUN sh -c 'trap "note second; exit 4" INT; noted first; ready; go; exit 5'
+			files: map[string]string{"script": `trap : INT
+				$RUN sh -c 'note first; go' &
+				$RUN sh -c 'trap "note second; exit 4" INT; noted first; ready; while :; do sleep 0.1; done'
 				note next $?; wait`},
-			line: `bash script`, stages: []stage{{"ready", "\x03"}}},
+			line: `bash script`, stages: []stage{{"ready", "\x03"}, {"second", ""}}},
 		{name: "into less", needs: "less", line: `$RUN sh -c 'seq 100; ready; go; seq 100' | less`, stages: []stage{{"ready", "Gq"}}},
 		{name: "bash", line: `$RUN bash --norc -i`, stages: []stage{{"", "ready\n"}, {"ready", "note $((6*7))\nexit 5\n"}}},
 		{name: "python3", needs: "python3", line: `$RUN python3 -q`,
