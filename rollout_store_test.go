@@ -137,23 +137,29 @@ func TestCheckInCannotForgeRecord(t *testing.T) {
 	past := n.put(t, ns, "A", "past").Revision
 	latest := revisions{n.put(t, ns, "A", "latest").Revision}
 	p := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
-	forge := func(command string) (response checkInResponse, status int) {
-		resp, err := do("POST", n.url+rolloutsPath, p.key, fmt.Sprintf(`{"command":%q,"layers":[%q],"id":"r1-forged","name":"x",
-			"seq":1,"health":"trying","record":{"version":9000000000000000000,"good":[%d],"target":[%[3]d],"halt":"rejection"}}`, command, ns, past))
-		if err != nil {
-			t.Fatal(err)
-		}
-		json.Unmarshal(resp.body, &response)
-		return response, resp.status
-	}
-	if response, _ := forge("node"); !response.Record.Good.is(latest) || !response.Record.Target.is(latest) || response.Record.Halt != "" {
+	resp := mustDo(t, "POST", n.url+rolloutsPath, p.key, fmt.Sprintf(`{"command":"node","layers":[%q],"id":"r1-forged","name":"x",
+		"seq":1,"health":"trying","record":{"version":9000000000000000000,"good":[%d],"target":[%[2]d],"halt":"rejection"}}`, ns, past))
+	var response checkInResponse
+	json.Unmarshal(resp.body, &response)
+	if !response.Record.Good.is(latest) || !response.Record.Target.is(latest) || response.Record.Halt != "" {
 		t.Errorf("got %+v, want the leader's own record", response)
 	}
 
+	// A group that falls silent makes room for the next, so a few large ones must fill the share.
+	pinned := ns + "@" + strings.Repeat("0", 600) + "1"
+	large := checkIn{Layers: slices.Repeat([]string{pinned}, maxGroupLayers), ID: "r1-a", Name: "a", Seq: 1}
+	large.Health = healthTrying
 	for i, status := 0, 0; status != http.StatusTooManyRequests; i++ {
-		if _, status = forge(fmt.Sprint("command", i)); i > 1000 {
+		if i > 1000 {
 			t.Fatalf("got status %d after %d groups, want 429", status, i)
 		}
+		large.Command = fmt.Sprint("command", i)
+		body, _ := json.Marshal(large)
+		resp, err := do("POST", n.url+rolloutsPath, p.key, string(body)) // mustDo would retry a 429
+		if err != nil {
+			t.Fatal(err)
+		}
+		status = resp.status
 	}
 	playInstance(t, n, n.addKey(t, ns+"-other", "reader", ns), ns)
 }
