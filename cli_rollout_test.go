@@ -128,6 +128,22 @@ func TestWaitOutlastsWarmUp(t *testing.T) {
 	}
 }
 
+// TestWaitIgnoresStoppedGroup checks that a change is not blamed for the exit of a -rolling instance
+// that stopped before it, but whose last report has yet to expire.
+func TestWaitIgnoresStoppedGroup(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "stopped-before"
+	n.put(t, ns, "LEVEL", "1")
+	n.waitForWarmUp(t)
+	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "",
+		"Confman-Running", `{"id":"r0123456789ab-a","state":"running","name":"node@web1"}`)
+
+	newShell(t, adminKey, n).wantExit(0, "", "set "+ns+" LEVEL=2 -wait 2m -rollback")
+	if got := n.get(t, ns, "LEVEL").Value; got != "2" {
+		t.Errorf("LEVEL = %s, want 2", got)
+	}
+}
+
 // TestRollbackRestoresPassedValue checks that the second of two bad changes does not restore the first.
 func TestRollbackRestoresPassedValue(t *testing.T) {
 	t.Parallel()

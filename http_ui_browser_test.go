@@ -332,6 +332,13 @@ func (t *tab) waitFor(js string) {
 	})
 }
 
+// pollUntil is waitFor with a new poll of the rollouts before each attempt, so that the response to an
+// older poll cannot change the page afterwards.
+func (t *tab) pollUntil(js string) {
+	t.tb.Helper()
+	t.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => ` + js + `)`)
+}
+
 // evalString returns the value of an expression as a string. It retries on exceptions, because the
 // elements involved may not have been rendered yet.
 func (t *tab) evalString(js string) string {

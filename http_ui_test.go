@@ -584,7 +584,7 @@ func TestConsoleRollout(t *testing.T) {
 	v.waitForNote("2")
 	p.click("Dismiss outcome")
 	s.waitForPrograms(ns, `(?m)^sh@\S+ .* running`)
-	p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => !$('failures'))`)
+	p.pollUntil(`!$('failures')`)
 
 	// Otherwise the change stays, and the next editor is not blamed for it.
 	review("bad")
@@ -627,6 +627,7 @@ func TestConsoleRollingGroups(t *testing.T) {
 			s.startService("-rolling", "-healthy", "1s", "common,"+ns, "--", "sh", "-c", noteScript)
 		}
 		s.waitForPrograms(ns, `(?s)running.*running`)
+		n.waitForRollout(t, ns, rolloutComplete, 2)
 	}
 	p := b.openSignedIn(n, adminKey, "")
 	review := func(ns, level, want string) {
@@ -655,10 +656,10 @@ func TestConsoleRollingGroups(t *testing.T) {
 	p.waitText("It was rolled back in", "#outcomes")
 	p.waitText("This setting does not exist", "#panel")
 	p.click("Dismiss outcome")
-	p.waitFor(`!$('failures')`) // until the next poll, the notice of that failure looks like the one below
+	n.waitForRollout(t, "as-reader", rolloutComplete, 2)
+	p.pollUntil(`!$('failures')`) // the notice of that failure looks like the one below
 
 	// A failure that starts elsewhere names only the revisions that each user can read.
-	newShell(t, adminKey, n).waitForPrograms("as-reader", `(?s)running.*running`)
 	n.patch(t, "as-reader", `{"LEVEL":"bad","OTHER":"1"}`)
 	failed := n.lastEvent(t, "as-reader").Revision
 	p.visit("#/")
@@ -717,7 +718,7 @@ func TestConsoleLockedOut(t *testing.T) {
 	checkLacks("toast", `Gone|instance`)
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2"})
 
-	p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => true)`)
+	p.pollUntil(`true`)
 	checkLacks("failures", `.`)
 	p.visit("#/" + ns)
 	p.click("Applications")
@@ -763,7 +764,7 @@ func TestConsoleWatches(t *testing.T) {
 		t.Helper()
 		p.waitFor(`$('outcomes').innerText.includes('It was rolled back') && state.guardedChanges === 0`)
 		report(stateRunning, latest())
-		p.waitFor(`import('./console/failures.js').then(m => m.pollFailures()).then(() => !$('failures'))`)
+		p.pollUntil(`!$('failures')`)
 		p.evalString(`fill($('outcomes'))`)
 	}
 
@@ -782,6 +783,14 @@ func TestConsoleWatches(t *testing.T) {
 	report(stateFailed, good)
 	waitForRollback()
 	checkValues(t, n, ns, map[string]string{"A": "good"})
+
+	// A -rolling instance that stopped before the change is not missed once its report expires.
+	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "",
+		"Confman-Running", `{"id":"r0123456789ab-a","state":"running","name":"node@web1"}`)
+	save("A", "better", true)
+	report(stateRunning, latest())
+	p.waitFor(`state.guardedChanges === 0`)
+	checkValues(t, n, ns, map[string]string{"A": "better"})
 
 	// Instances that die after they have passed are not counted as updated.
 	save("A", "fatal", true)

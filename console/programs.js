@@ -22,6 +22,7 @@ export async function loadRollouts(query) {
   return {known: true, items: [], lockedOut: [], rollbacks: [], ...response?.body}
 }
 
+export const isRolling = ({id}) => /^r[0-9a-f]{12}-/.test(id) // as rollingID in rollout_reports.go
 export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.startsWith(group.idPrefix)
 export const layerOf = (group, ns) => group.layers.find(({namespace}) => namespace === ns)
 

@@ -1,7 +1,7 @@
 // Follows the rollout of a change that this tab saved, and rolls it back if the user asked for that.
 
 import {pollFailures, failuresIn} from './failures.js'
-import {loadInstances, listNames, layerOf, isMemberOf, outside} from './programs.js'
+import {loadInstances, listNames, layerOf, isMemberOf, isRolling, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
 import {quiet, configPath, send} from './api.js'
 import {revisionLink, toast, lastingToast, toastDuration} from './components.js'
@@ -43,7 +43,9 @@ function assess({ns, revision, before}, now) {
   const listed = [...now.groups, ...now.lockedOut]
   const isListed = old => listed.some(({actor, idPrefix}) => actor === old.actor && idPrefix === old.idPrefix)
   const vanished = before.groups.filter(old => !isListed(old))
-  const others = tally({...now, items: outside(vanished, now.others)}, outside(now.lockedOut, before.others), revision)
+  // A report can outlive its sender, so a -rolling instance without a group may have stopped already.
+  const expected = outside(now.lockedOut, before.others).filter(report => !isRolling(report))
+  const others = tally({...now, items: outside(vanished, now.others)}, expected, revision)
   const gone = [...others.gone, ...before.items.filter(item => vanished.some(isMemberOf(item)))]
 
   // An instance that has passed may have died since, or moved on to other values.
