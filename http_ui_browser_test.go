@@ -270,7 +270,9 @@ func (t *tab) handleEvent(m devtoolsMessage) {
 	what := ""
 	switch m.Method {
 	case "Log.entryAdded":
-		if e.Entry.Level != "verbose" {
+		// A save can overtake the dry run of its own review, whose precondition then fails.
+		isOvertaken := strings.Contains(e.Entry.Text, "412") && strings.Contains(e.Entry.Url, "dry-run")
+		if e.Entry.Level != "verbose" && !isOvertaken {
 			what = e.Entry.Text + " " + e.Entry.Url
 		}
 	case "Runtime.exceptionThrown":
