@@ -2469,6 +2469,8 @@ func TestConsoleSSO(t *testing.T) {
 
 	p := b.open(n, "#/shop", 1280, 800)
 	p.allowErrors("a request to http://127.0.0.1:", "favicon.ico", "401") // to the provider
+	// The event stream passes through a proxy and loses its login, so it need not end cleanly.
+	p.allowErrors("ERR_INCOMPLETE_CHUNKED_ENCODING " + address + "/api/v1/audit?")
 	p.click("Sign in with zitadel")
 	signIn(p)
 	p.waitText("ana@acme.com admin", "#who")
