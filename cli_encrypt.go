@@ -373,7 +373,7 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	list := strings.Join(names, ", ")
-	revertsToPlaintext := c.revert != "" && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
+	revertsToPlaintext := c.revert != nil && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
 	if c.yes || !isInteractive() || revertsToPlaintext { // a secret must never revert to plaintext
 		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, shellQuote(strings.Join(names, ",")))
 		return nil, nil
@@ -440,4 +440,23 @@ func (c *cli) isRulesNamespace(ctx context.Context, file encryptedFile, ns strin
 		return false, nil
 	}
 	return err == nil, err
+}
+
+// dropComparedNotes removes the server's warnings that a secret may not have been rotated, where the
+// user can decrypt the old one. The CLI has then compared the values.
+func (c *cli) dropComparedNotes(ctx context.Context, w writeRequest, result *writeResult) {
+	i := slices.IndexFunc(result.Coded, func(note codedNote) bool { return note.Code == codeRotationCleared })
+	if i < 0 {
+		return
+	}
+	result.dropNotes(codeRotationCleared)
+	if w.dryRun { // the write has the note too
+		return
+	}
+	// If this fails, every key gets the warning.
+	before, _ := c.readNamespace(ctx, reference{w.ns, fmt.Sprint(result.Revision - 1)}, readOptions{level: preferLinearizable})
+	keys := slices.DeleteFunc(slices.Clone(result.Coded[i].Keys), func(key string) bool { return canDecrypt(before.entries[key].Value) })
+	if len(keys) > 0 {
+		result.Notes = append(result.Notes, rotationClearedNote(keys))
+	}
 }

@@ -26,9 +26,11 @@ type getCmd struct {
 	show                    bool // decrypt secrets
 	hide                    bool // replace secrets with a placeholder
 	showSource              bool // print the namespace of each setting
+	expand                  bool // see cli_get_expand.go
 	outFile                 string
 	refs                    references
-	hasDecrypted            bool // the output holds a decrypted secret
+	hasDecrypted            bool            // the output holds a decrypted secret
+	limited                 map[string]bool // with -expand, the variables that hold text from a layer under -allow
 }
 
 func (c *getCmd) register(f *flag.FlagSet) {
@@ -41,6 +43,7 @@ func (c *getCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.skipQuorum, "stale", false, "read from one node without a quorum; recent changes may be missing")
 	f.StringVar(&c.outFile, "o", "", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.plain, "plain", false, `print values without quotes, for "docker run --env-file"`)
+	registerExpand(f, &c.expand)
 	c.limits.register(f)
 }
 
@@ -51,6 +54,8 @@ func (c *getCmd) check(args []string) (err error) {
 		return errors.New("separate namespaces with commas only, as in common,web")
 	case strings.Contains(args[0], "*"):
 		return errors.New(`wildcards are not supported; run "confman ls" to list namespaces`)
+	case c.expand && (c.json || c.hide):
+		return errors.New("-expand cannot be combined with -json or -hide, which print values as they are stored")
 	}
 	if err := cmp.Or(c.checkOutputFlags(hasKey), rejectKeyPath(args[0])); err != nil {
 		return err
@@ -143,14 +148,18 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if c.show {
 		printNotes(foreignSecretNotes(ref.ns, data.values()))
 	}
+	values := data.typedValues()
+	if err := c.expandNamespace(ref, values, ""); err != nil {
+		return err
+	}
 	source := func(string) reference { return ref }
 	switch {
 	case c.json:
 		return printEntries(out, data)
 	case c.asMap:
-		return c.printMap(out, marshalMap(data.typedValues()), data.values(), source)
+		return c.printMap(out, marshalMap(values), textsOf(values), source)
 	}
-	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(data.typedValues())
+	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(values)
 	if err != nil {
 		return describeProblem(err)
 	}
@@ -239,7 +248,11 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 		_, err = safeWriter{out}.Write(b)
 		return err
 	}
-	if err = c.printValue(out, ref, name, string(b)); err == nil {
+	value, err := c.expandKey(ctx, ref, key, string(b))
+	if err != nil {
+		return err
+	}
+	if err = c.printValue(out, ref, name, value); err == nil {
 		printNotes(foreignSecretNotes(ref.ns, map[string]string{key: string(b)}))
 	}
 	return err
@@ -276,12 +289,12 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 	if c.json {
 		return usageErrorf("-json takes one namespace; use -map to merge several")
 	}
-	layers, err := c.fetchLayers(ctx, c.refs)
+	ls, err := c.fetchLayers(ctx, c.refs)
 	if err != nil {
 		return err
 	}
-	variables := layers.env()
-	source := func(name string) reference { return c.refs[layers.last(name)] }
+	variables := ls.env()
+	source := func(name string) reference { return c.refs[ls.last(name)] }
 	if len(keys) > 0 {
 		name := keys[0]
 		if _, ok := variables[name]; !ok && name != "" { // it may be a key such as db/host
@@ -290,20 +303,25 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		value, ok := variables[name]
 		if !ok {
 			all := map[string]typedValue{}
-			for _, l := range layers {
+			for _, l := range ls {
 				maps.Copy(all, l.Entries)
 			}
 			return fmt.Errorf("key %s not found in %s; %s", keys[0], c.refs,
 				cmp.Or(sectionAdvice(keys[0], maps.Keys(all)), fmt.Sprintf(`run "confman get %s" to list keys`, c.refs)))
 		}
 		if !c.showSource {
-			l := layers[layers.last(name)]
-			keyOf, _, _ := processNaming.names(maps.Keys(l.Entries))
-			return c.printValue(out, source(name), keys[0], l.Entries[keyOf[name]].Value) // a null is not empty here
+			return c.printVariable(out, ls, name, keys[0])
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
 		maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
+	}
+	expanded, err := c.expandValues(ls, layers.mergeVariables, variables, c.show)
+	if err != nil {
+		return err
+	}
+	for name, v := range expanded {
+		variables[name] = v.text()
 	}
 	if c.asMap {
 		b, err := json.Marshal(variables, json.Deterministic(true))
@@ -313,6 +331,21 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		return c.printMap(out, append(b, '\n'), variables, source)
 	}
 	return c.printEnv(out, variables, source)
+}
+
+// printVariable prints the value of one merged variable, which the user has named as typed.
+func (c *getCmd) printVariable(out *os.File, ls layers, name, typed string) error {
+	index := ls.last(name)
+	keyOf, _, _ := processNaming.names(maps.Keys(ls[index].Entries))
+	value := ls[index].Entries[keyOf[name]].Value // a null is not empty here
+	expanded, err := c.expandValues(ls, layers.mergeVariables, map[string]string{name: value}, true)
+	if err != nil {
+		return err
+	}
+	if v, ok := expanded[name]; ok {
+		value = v.Value
+	}
+	return c.printValue(out, c.refs[index], typed, value)
 }
 
 // fetchLayers returns the settings of several namespaces, as an application receives them.
@@ -369,7 +402,8 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 		return err
 	}
 	if !c.plain && !isTerminal(out) { // a dotenv library may read it
-		if err := checkLimitedValues(variables, func(name string) bool { return c.limits[source(name).ns] != nil }); err != nil {
+		isLimited := func(name string) bool { return c.limits[source(name).ns] != nil || c.limited[name] }
+		if err := checkLimitedValues(variables, isLimited); err != nil {
 			return err
 		}
 	}

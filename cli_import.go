@@ -281,15 +281,7 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	var m *merger
-	if c.format == formatEnv {
-		m, err = ls.mergeExported()
-	} else {
-		m, err = ls.merge(isDotnetFile(c.outFile), everyKey)
-	}
-	if err == nil && c.expand {
-		err = ls.expand(m.values, false)
-	}
+	m, err := c.merge(ls)
 	if err != nil {
 		return err
 	}
@@ -336,10 +328,27 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	return err
 }
 
+// merge merges the layers for the output's format, and applies or suggests -expand.
+func (c *exportCmd) merge(ls layers) (*merger, error) {
+	merge := mergeByKey(isDotnetFile(c.outFile), everyKey)
+	if c.format == formatEnv {
+		merge = layers.mergeExported
+	}
+	m, err := merge(ls)
+	switch {
+	case err != nil, c.hide:
+	case c.expand:
+		err = ls.expand(m, merge, false)
+	default:
+		m.notes = append(m.notes, suggestExpand(ls.referringKeys(merge))...)
+	}
+	return m, err
+}
+
 // loadLayers fetches the namespaces and sets their keys. Unless secrets are hidden, it decrypts
 // them as far as possible.
 func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
-	c.delivery = delivery{files: []managedFile{{format: formatJSON}}, filesOnly: true} // any key, under no variable name
+	c.delivery = deliveryByKey
 	ls, err := c.fetchLayers(ctx, c.refs)
 	if err != nil {
 		return nil, err
@@ -351,8 +360,7 @@ func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
 			}
 		}
 		if c.hide {
-			ls[i].keys = maps.Clone(ls[i].Entries)
-			maps.DeleteFunc(ls[i].keys, func(key string, _ typedValue) bool { return key == recipientsKey || !ls[i].suppliesKey(key) })
+			ls[i] = ls[i].keepEncrypted()
 		} else {
 			ls[i] = ls[i].decrypt()
 		}

@@ -355,3 +355,14 @@ func TestInitSelfSignedCertificate(t *testing.T) {
 		}
 	}
 }
+
+func TestAPIKeyFileEncodings(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "key")
+	for _, text := range []string{"ab\n", "\ufeffab\r\n", "\xff\xfea\x00b\x00\r\x00\n\x00", "\xfe\xff\x00a\x00b"} {
+		writeFile(t, path, text)
+		if key, err := readAPIKeyFile(path); key != "ab" || err != nil {
+			t.Errorf("%q: got %q, %v", text, key, err)
+		}
+	}
+}

@@ -82,7 +82,7 @@ func (c *cli) rollBack(ctx context.Context, releases []release, cause error) err
 func (c *cli) rollBackRollouts(ctx context.Context, releases []release, rollouts []rollout, cause error) error {
 	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
 	undo := *c
-	undo.revert, undo.comment = "", normalizeComment(rollbackComment+cause.Error())
+	undo.revert, undo.comment = nil, normalizeComment(rollbackComment+cause.Error())
 	var outcomes []string
 	var postponed []int
 	attempt := func(i int, mayPostpone bool) {
@@ -153,11 +153,11 @@ func (c *cli) undoRelease(ctx context.Context, r release, good uint64) (result w
 // describeRollback describes the result of undoing a release.
 func (c *cli) describeRollback(r release, result writeResult, err error) string {
 	switch {
-	case err != nil && c.revert != "":
+	case err != nil && c.revert != nil:
 		return fmt.Sprintf("rollback failed, so the change stays until its scheduled revert: %v", err)
 	case err != nil:
 		return fmt.Sprintf(`rollback failed: %v; run "confman undo %s %d"`, err, r.ns, r.revision)
-	case result.Changed == 0 && len(result.Left) == 0 && c.revert != "":
+	case result.Changed == 0 && len(result.Left) == 0 && c.revert != nil:
 		return "the change stays until its scheduled revert"
 	case result.Changed == 0 && len(result.Left) == 0: // the server's notes say why
 		return "nothing was rolled back"

@@ -176,3 +176,23 @@ func TestRollbackRefusesNewSecret(t *testing.T) {
 		t.Errorf("for a new key: got status %d, %q", code, stderr)
 	}
 }
+
+// TestWaitCountsUnaffected changes a base layer that one service overrides and another does not.
+func TestWaitCountsUnaffected(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	n.put(t, "unaffected-base", "LEVEL", "1")
+	n.put(t, "unaffected-prod", "LEVEL", "own")
+	s := newShell(t, adminKey, n)
+	startRolling(t, adminKey, n, "unaffected-base,unaffected-prod")
+	n.waitForRollout(t, "unaffected-base", rolloutComplete, 1)
+	s.wantExit(0, "", "set unaffected-base LEVEL=2 -wait 2m", "1 of 1 programs up to date", "1 of 1 instances are unaffected")
+
+	newShell(t, adminKey, n).startService("-healthy", "0s", "unaffected-base", "--", "sh", "-c", noteScript)
+	s.waitForPrograms("unaffected-base", `(?s)(\d +running .*){2}`)
+	stdout := s.wantExit(0, "", "set unaffected-base LEVEL=3 -wait 2m", "2 of 2 programs up to date", "1 of 2 instances are unaffected")
+	if strings.Contains(stdout, "unaffected") {
+		t.Errorf("got %q, want the count on standard error", stdout)
+	}
+	s.mustRun("set", "unaffected-base", "OTHER=1", "-wait", "2m")
+}

@@ -315,7 +315,7 @@ var accessAPIKeys = map[string]string{
 }
 
 func newAccessModel(t *testing.T, r *rand.Rand, keepsEncrypted bool) *accessModel {
-	n := startCluster(t, 1, func(doc map[string]any) { doc["KeepSecretsEncrypted"] = keepsEncrypted },
+	n := startCluster(t, 1, keepSecretsEncrypted(keepsEncrypted),
 		withAPIKey(accessAPIKeys["carl"], "carl", "admin", "Namespaces", accessNamespaces[:2]),
 		withAPIKey(accessAPIKeys["namer"], "namer", "admin", "Namespaces", []string{namesNamespace})).leader()
 	m := &accessModel{T: t, r: r, n: n, shells: map[string]*shell{}, gone: map[string]bool{}, revisions: map[string][]string{}}
@@ -386,7 +386,7 @@ func (m *accessModel) fail(format string, args ...any) {
 }
 
 // accessOps is the number of operations that step knows.
-const accessOps = 28
+const accessOps = 29
 
 // step performs an operation with random arguments, and checks the result.
 func (m *accessModel) step(op int) {
@@ -508,6 +508,17 @@ func (m *accessModel) step(op int) {
 		m.rollBack(ns, func() {
 			m.api("admin", "POST", "/api/v1/batch/"+ns, `{"changes":{"db/password":{"delete":true},"DB_PASSWORD":{"value":"new","seal":true}}}`)
 		})
+	case 26: // only the history shows that a restored secret has had another recipient
+		m.api("admin", "PUT", ns+"/RESTORED?raw&seal", plain)
+		before := fmt.Sprint(ns, "@", m.n.lastEvent(m, ns).Revision)
+		m.cli("owner", "share", "-always", "-y", ns, person, m.newKey(person))
+		delete(m.gone, person)
+		m.api("admin", "PUT", ns+"?key=RESTORED&from="+before, "")
+		m.check()
+		m.offboard("owner", person)
+		m.check()
+		m.api("admin", "POST", "/api/v1/redact/"+ns+"?key=RESTORED", "")
+		m.checked = nil
 	default:
 		m.offboard(admin, person)
 	}
@@ -610,6 +621,7 @@ func (m *accessModel) check(namespaces ...string) {
 	var report string
 	var code int
 	var leaks map[[2]string]stableCode
+	var events []eventDoc
 	for isStable := false; !isStable; isStable = maps.Equal(m.state, m.read()) { // a revert may fire meanwhile
 		m.state = m.read()
 		for person := range m.gone {
@@ -625,6 +637,7 @@ func (m *accessModel) check(namespaces ...string) {
 		}
 		code, report, _ = m.shells["admin"].run("", "secrets", "-json")
 		leaks = m.leaks()
+		events = m.n.auditLog(m, "")
 	}
 	m.checked = m.state
 
@@ -643,6 +656,9 @@ func (m *accessModel) check(namespaces ...string) {
 		at := [2]string{s.Namespace, s.Key}
 		if actual := m.canDecrypt(m.state[at].Value); !slices.Equal(slices.Sorted(slices.Values(claimed)), actual) {
 			m.fail("secrets printed %s, but %s can decrypt it", line, actual)
+		}
+		if isEncrypted(m.state[at].Value) && s.has(codeRotate) != isDueForRotation(s, m.state, events) {
+			m.fail("secrets printed %s, which the audit log contradicts", line)
 		}
 		if s.has(leaks[at]) {
 			delete(leaks, at)
@@ -678,6 +694,30 @@ func (m *accessModel) check(namespaces ...string) {
 	}
 }
 
+// isDueForRotation derives that finding from the labels in the audit log, as a node does that has
+// remembered nothing.
+func isDueForRotation(s secretStatus, state storeContents, events []eventDoc) bool {
+	if slices.ContainsFunc(s.Access, access.isFormer) {
+		return true
+	}
+	isUnwanted := func(f keyFingerprint) bool {
+		return !slices.ContainsFunc(s.Access, func(a access) bool { return a.Fingerprint == f.String() })
+	}
+	current := readLabel(state[[2]string{s.Namespace, s.Key}].Value)
+	wasPlaintext := false
+	for _, e := range slices.Backward(events) {
+		if e.Namespace != s.Namespace || e.Key != s.Key || e.Action != "config.set" {
+			continue
+		}
+		wasPlaintext = wasPlaintext || !isEncrypted(*e.NewValue)
+		l := readLabel(*e.NewValue)
+		if l.claimsSameValue(current) && (wasPlaintext || l.mustRotate || slices.ContainsFunc(l.recipients, isUnwanted)) {
+			return true
+		}
+	}
+	return false
+}
+
 // leaks replays the audit log, and returns the finding that each key needs because readers can see its
 // value. It fails if plaintext has replaced a secret where that must not happen.
 func (m *accessModel) leaks() map[[2]string]stableCode {
@@ -695,7 +735,7 @@ func (m *accessModel) leaks() map[[2]string]stableCode {
 				}
 			}
 			at, old, value := [2]string{ns, e.Key}, values[e.Key], *cmp.Or(e.NewValue, new(""))
-			if e.Action != "config.set" && e.Action != "config.delete" {
+			if e.Action != "config.set" && e.Action != "config.delete" || e.Redacted != nil && e.Redacted.NewValue {
 				continue
 			}
 			switch values[e.Key] = value; {

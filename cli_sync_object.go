@@ -28,6 +28,7 @@ type syncedObject struct {
 	due    time.Time  // when the latest settings will be accepted; zero if they have been
 	change dataChange // the newest valid settings
 	data   kubeData   // what the object should hold; nil until a change has been admitted
+	warned []string   // the warnings about the change, which are not repeated
 
 	stored  kubeObject // as last read or written
 	history dataHistory
@@ -55,7 +56,7 @@ func (o *syncedObject) isPending() bool { return !o.due.IsZero() }
 
 // receive takes in the new settings of a layer.
 func (o *syncedObject) receive(index int, l layer) {
-	o.latest[index] = l
+	o.setLatest(index, l)
 	data, err := o.render(o.latest)
 	if o.isPending() || o.failures != nil || err != nil || !maps.Equal(data, o.change.data) {
 		o.due = time.Now().Add(syncQuietPeriod)
@@ -84,9 +85,11 @@ func (o *syncedObject) accept(log *syncLog) {
 			o.failures = append(o.failures, o.invalidReason(err, i))
 		}
 	case !maps.Equal(data, o.change.data):
-		for _, warning := range o.latest.warnings() {
+		warnings := o.latest.warnings()
+		for _, warning := range withoutStrings(warnings, o.warned) {
 			log.printf("%s: %s", o.object, warning)
 		}
+		o.warned = warnings
 		o.advance()
 		o.change, o.status = dataChange{data: data}, syncStatus{state: stateStarting}
 	default:
@@ -169,7 +172,7 @@ func (s *syncer) refusal(o *syncedObject, data kubeData) string {
 	check := func(user string, spec podSpec) string {
 		for _, key := range spec.missingKeys(o.object, data) {
 			if _, exists := o.history.settled.data[key]; exists {
-				return fmt.Sprintf("%s needs the key %s; restore it, or remove the reference first", user, key)
+				return fmt.Sprintf("%s needs the key %s; restore it, or remove the reference first", user, o.lastGood().publicName(key))
 			}
 		}
 		return ""

@@ -51,7 +51,8 @@ func TestCLI(t *testing.T) {
 // command is in the directory bin.
 func setupScript(env *testscript.Env, bin string) error {
 	tb := env.T().(testing.TB)
-	cluster := startCluster(tb, 1)
+	allowsPlaintext := fileExists(filepath.Join(env.WorkDir, "allow-plaintext"))
+	cluster := startCluster(tb, 1, keepSecretsEncrypted(!allowsPlaintext))
 	server := cluster.nodes[0]
 	env.Values[scriptServer{}] = server
 	env.Setenv("HOME", tb.TempDir())
@@ -793,4 +794,20 @@ func (s *shell) binDir() string {
 		}
 	}
 	return dir
+}
+
+// TestRevertAfterPrompt checks that time at a prompt moves a duration in -revert, but not a time.
+func TestRevertAfterPrompt(t *testing.T) {
+	t.Parallel()
+	typed := time.Date(2026, 3, 2, 17, 0, 0, 0, time.UTC)
+	for text, want := range map[string]string{"18:00": "3000s", "until 18:00": "3000s", "1h": "3600s", "in 5m": "300s", "17:05": ""} {
+		r, err := parseRevertTime(text, typed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := r.delayFrom(typed.Add(10 * time.Minute))
+		if got != want || (err != nil) != (want == "") {
+			t.Errorf("%s: got %q, %v; want %q", text, got, err, want)
+		}
+	}
 }

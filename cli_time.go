@@ -50,10 +50,7 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 // parseFuture parses a future time, a duration such as 30m, or "today". The error suggests
 // examples.
 func parseFuture(text string, now time.Time, examples string) (timeRange, error) {
-	words := normalizeWords(text)
-	for _, prefix := range []string{"until ", "in "} {
-		words = strings.TrimPrefix(words, prefix)
-	}
+	words := futureWords(text)
 	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= maxDurationSeconds {
 		t := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
 		return timeRange{t, t}, nil
@@ -63,6 +60,12 @@ func parseFuture(text string, now time.Time, examples string) (timeRange, error)
 		return r, fmt.Errorf("invalid time %q; try %s", truncate(text, 60), examples)
 	}
 	return r, checkZone(strings.TrimPrefix(words, "next "))
+}
+
+// futureWords normalizes the input of parseFuture.
+func futureWords(text string) string {
+	words := strings.TrimPrefix(normalizeWords(text), "until ")
+	return strings.TrimPrefix(words, "in ")
 }
 
 var unitMonths = map[string]float64{"mo": 1, "month": 1, "months": 1, "y": 12, "yr": 12, "year": 12, "years": 12}

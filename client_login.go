@@ -580,7 +580,7 @@ func readAPIKeyFile(name string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
 	}
-	key, err := cleanAPIKey(string(text))
+	key, err := cleanAPIKey(normalizeText(text))
 	if err == nil && key == "" {
 		err = errors.New("the file is empty")
 	}

@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -501,7 +502,7 @@ func (limit renderLimit) render(f fileFormat, values map[string]typedValue) ([]b
 	if err != nil {
 		return nil, err
 	}
-	w := &docWriter{limit: limit.bytes}
+	w := &docWriter{limit: limit.bytes, values: values}
 	switch f {
 	case formatJSON:
 		w.writeJSON(root, "")
@@ -562,6 +563,29 @@ type docWriter struct {
 	b     []byte
 	limit int
 	err   error
+
+	values map[string]typedValue // for keyAt
+}
+
+// keyAt returns the quoted key that holds a path, for messages. The rest of the path is part of a
+// value, and so may be part of a secret.
+func (w *docWriter) keyAt(path []string) string {
+	key := strings.Join(path, "/")
+	for parent := range keyAncestors(key) {
+		if _, ok := w.values[parent]; ok {
+			key = parent
+			break
+		}
+	}
+	return strconv.Quote(truncate(key, 100))
+}
+
+// describePair names two clashing settings by the keys that hold them.
+func describePair(first, second string) string {
+	if first == second {
+		return "two fields of " + first
+	}
+	return first + " and " + second
 }
 
 func (w *docWriter) write(parts ...string) {

@@ -291,7 +291,9 @@ func (m *merger) setInItem(holder string, at place, v layerValue, warn func(form
 	leaf.name = n.name
 	*n = leaf
 
-	if whole.layer = v.layer; v.isSecret || isEncrypted(v.Value) {
+	whole.parts = append(whole.storedParts(), v)
+	whole.layer = v.layer
+	if v.isSecret || isEncrypted(v.Value) {
 		whole.key, whole.isSecret, whole.isField = v.key, true, false
 	}
 	if isEncrypted(v.Value) { // a caller that needs the plaintext must see that it is missing

@@ -38,7 +38,7 @@ const (
 	msgTextAfterQuote = "unexpected text after the closing quote; remove it or move it inside the quotes"
 
 	noteNoExpansion = "%s contains $ or `, which is not expanded; write the actual value, or use single quotes"
-	noteNeedsExpand = "%s contains $ or `, which is not expanded; to resolve ${NAME}, pass -expand to run, export or sync, " +
+	noteNeedsExpand = "%s contains $ or `, which is not expanded; to resolve ${NAME}, pass -expand to run, get, export or sync, " +
 		"and then write a quoted or escaped ${ as $${"
 	noteKeepsHash = "%s includes the #, where some dotenv libraries start a comment; quote the whole value, or put a space before a comment"
 	noteWholeLine = "everything after the = is the value of %s; put each setting on its own line"

@@ -7,6 +7,7 @@
 //	$${                   a literal ${
 //
 // The text ends at the matching brace, and may hold references. Everything else stays as it is.
+// In the value of A itself, ${A} is what the earlier layers supply.
 
 package main
 
@@ -15,6 +16,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -28,6 +30,9 @@ type valueRef struct {
 	name         string
 	hasDefault   bool
 	rejectsEmpty bool // an empty setting counts as missing
+
+	// For warnings: what the braces enclose, the result up to them, and the text after them.
+	inner, before, after string
 }
 
 // valueRefStart matches a reference up to its text, or whole if it has none.
@@ -62,7 +67,14 @@ func replaceRefs(text string, resolve func(valueRef) (value string, found bool, 
 		}
 
 		operator := match[2]
-		value, found, err := resolve(valueRef{match[1], strings.HasSuffix(operator, "-"), operator[0] == ':'})
+		value, found, err := resolve(valueRef{
+			name:         match[1],
+			hasDefault:   strings.HasSuffix(operator, "-"),
+			rejectsEmpty: operator[0] == ':',
+			inner:        text[i+2 : closing[i]],
+			before:       b.String(),
+			after:        text[closing[i]+1:],
+		})
 		switch {
 		case err != nil:
 			return "", err
@@ -125,20 +137,15 @@ func (e expandError) Error() string {
 	return text + "; fix the settings, or write $${ for a literal ${"
 }
 
-// An expander resolves the references among merged settings. It expands each value once.
-type expander struct {
-	values   map[string]layerValue // by key or by variable name
-	keys     map[string]string     // into values, by the name in a reference; empty if it is ambiguous
-	maxValue int                   // in bytes
-
-	started, finished map[string]bool // by key
-	inserted          int             // bytes so far
+// A nameScope holds merged settings, and knows which of them each name refers to.
+type nameScope struct {
+	values map[string]layerValue // by key or by variable name
+	keys   map[string]string     // into values, by the name in a reference; empty if it is ambiguous
 }
 
-// newExpander returns an expander that updates values. allows reports whether a layer may supply a
-// variable.
-func newExpander(values map[string]layerValue, maxValue int, allows func(layer int, name string) bool) *expander {
-	x := &expander{values: values, keys: map[string]string{}, maxValue: maxValue, started: map[string]bool{}, finished: map[string]bool{}}
+// newNameScope indexes values. allows reports whether a layer may supply a variable.
+func newNameScope(values map[string]layerValue, allows func(layer int, name string) bool) nameScope {
+	s := nameScope{values: values, keys: map[string]string{}}
 
 	// As among variables, the last layer wins, and within it the key that is spelled like the name.
 	ranks := map[string]int{}
@@ -155,80 +162,193 @@ func newExpander(values map[string]layerValue, maxValue int, allows func(layer i
 				rank = 1 // it would not override that variable
 			}
 			if rank > ranks[name] {
-				x.keys[name], ranks[name] = key, rank
-			} else if other := values[x.keys[name]]; rank == ranks[name] && (other.key != v.key || other.Value != v.Value) {
-				x.keys[name] = ""
+				s.keys[name], ranks[name] = key, rank
+			} else if other := values[s.keys[name]]; rank == ranks[name] && (other.key != v.key || other.Value != v.Value) {
+				s.keys[name] = ""
 			}
 		}
 	}
-	return x
+	return s
+}
+
+// has reports whether a name refers to any setting.
+func (s nameScope) has(name string) bool {
+	_, exists := s.keys[name]
+	return exists
 }
 
 // mayRefer reports whether references in the value count. A field is part of a value of type json.
 func (v layerValue) mayRefer() bool { return v.Type == "string" && !v.isField && !v.isLimited }
 
+// hasOriginOf reports whether both come from one stored key, as opts and OPTS do among variables.
+func (v layerValue) hasOriginOf(other layerValue) bool {
+	return v.layer == other.layer && v.key == other.key
+}
+
+// An expander resolves the references in a scope, whose values it updates. It expands each once.
+type expander struct {
+	nameScope
+	maxValue int // in bytes
+
+	before func(layer int) (nameScope, error)   // merges the layers that precede one
+	reveal func(layerValue) (typedValue, error) // replaces a secret that is needed and still encrypted
+
+	notes             []string        // see format_expand_notes.go
+	started, finished map[string]bool // by key
+	inserted          int             // bytes so far
+}
+
+func newExpander(s nameScope) *expander {
+	return &expander{nameScope: s, maxValue: maxExpandedValue, started: map[string]bool{}, finished: map[string]bool{}}
+}
+
+// overriddenMark separates the parts of the key under which an expander holds an overridden value.
+// The first part is the key that overrides it.
+const overriddenMark = "\x00"
+
+// isOwnName reports whether a name in the value of a key refers to that same setting.
+func (x *expander) isOwnName(key, name string) bool {
+	other, exists := x.values[x.keys[name]]
+	winner, _, _ := strings.Cut(key, overriddenMark)
+	return exists && (other.hasOriginOf(x.values[key]) || other.hasOriginOf(x.values[winner]))
+}
+
+// find returns the key that a name in the value of key refers to, or "" if that is ambiguous. It adds
+// an overridden value to the scope, so that its own references see every layer.
+func (x *expander) find(key, name string) (other string, exists bool, err error) {
+	if !x.isOwnName(key, name) {
+		return x.keys[name], x.has(name), nil
+	}
+	earlier, err := x.before(x.values[key].layer)
+	if err != nil || earlier.keys[name] == "" {
+		return "", earlier.has(name), err
+	}
+	v := earlier.values[earlier.keys[name]]
+	winner, _, _ := strings.Cut(key, overriddenMark)
+	other = strings.Join([]string{winner, strconv.Itoa(v.layer), earlier.keys[name]}, overriddenMark)
+	if !x.started[other] {
+		x.values[other] = v
+	}
+	return other, true, nil
+}
+
 // expand replaces the references in the value of a key. The result is secret or limited if any
 // setting that it depends on is.
-func (x *expander) expand(key string) error {
-	v := x.values[key]
-	if x.finished[key] || !v.mayRefer() {
+func (x *expander) expand(key string) (err error) {
+	if x.finished[key] {
 		return nil
 	}
 	x.started[key] = true
-	isSecret, size := v.isSecret, 0
-	fail := func(problem, name string) error {
-		if isSecret {
-			name = ""
+	v := x.values[key]
+	if isEncrypted(v.Value) && !v.isField {
+		if v.typedValue, err = x.reveal(v); err != nil {
+			return err
 		}
-		return expandError{v.layer, v.key, problem, name}
 	}
-	tooLarge := func() error { return fail(fmt.Sprintf("the result exceeds %d bytes", x.maxValue), "") }
-
-	text, err := replaceRefs(v.Value, func(ref valueRef) (string, bool, error) {
-		other, exists := x.keys[ref.name]
-		switch {
-		case !exists && ref.hasDefault:
-			return "", false, nil
-		case !exists:
-			return "", false, fail("it refers to a missing setting", ref.name)
-		case other == "":
-			return "", false, fail("it refers to a name that several keys map to", ref.name)
-		case other == key:
-			return "", false, fail("it refers to itself, and cannot see the value of an earlier layer", "")
-		case x.started[other] && !x.finished[other]:
-			return "", false, fail("its references form a cycle", ref.name)
-		}
-		if err := x.expand(other); err != nil {
-			return "", false, err
-		}
-		source := x.values[other]
-		v.isSecret, v.isLimited = v.isSecret || source.isSecret, v.isLimited || source.isLimited
-		value := source.text()
-		size, x.inserted = size+len(value), x.inserted+len(value)
-		switch isEmpty := value == "" && ref.rejectsEmpty; {
-		case isEmpty && !ref.hasDefault:
-			return "", false, fail("it refers to an empty setting", ref.name)
-		case size > x.maxValue:
-			return "", false, tooLarge()
-		case x.inserted > maxExpandedTotal:
-			return "", false, fail(fmt.Sprintf("all references together insert more than %d bytes", maxExpandedTotal), "")
-		default:
-			return value, !isEmpty, nil
-		}
-	})
-	if err == nil && size > 0 && len(text) > x.maxValue {
-		err = tooLarge()
+	if v.mayRefer() {
+		e := valueExpansion{expander: x, key: key, stored: v, result: v}
+		err = e.run()
+		v = e.result
+	} else {
+		x.noteUnexpanded(v)
 	}
-	v.Value = text
-	x.values[key], x.finished[key] = v, true
+	x.values[key] = v
+	x.finished[key] = true
 	return err
 }
 
-// refersToOther reports whether the value of a key refers to another setting.
+// A valueExpansion is the work on one value.
+type valueExpansion struct {
+	*expander
+	key            string
+	stored, result layerValue
+
+	size      int // of what it has inserted
+	hasSource bool
+	noted     []string // the formats of its warnings
+}
+
+func (e *valueExpansion) run() (err error) {
+	e.result.Value, err = replaceRefs(e.stored.Value, e.resolve)
+	if err != nil {
+		return err
+	}
+	if e.size > 0 && len(e.result.Value) > e.maxValue {
+		return e.tooLarge()
+	}
+	if e.stored.isSecret && !e.hasSource && e.result.Value != e.stored.Value {
+		e.note(noteSecretChanged)
+	}
+	return nil
+}
+
+// resolve implements the argument of replaceRefs.
+func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ error) {
+	if e.isHyphenatedName(ref) {
+		e.note(noteHyphen)
+	}
+	other, exists, err := e.find(e.key, ref.name)
+	switch {
+	case err != nil:
+		return "", false, err
+	case !exists && ref.hasDefault:
+		return "", false, nil
+	case !exists && e.has(ref.name):
+		return "", false, e.fail("it refers to a missing setting of an earlier layer", ref.name)
+	case !exists:
+		return "", false, e.fail("it refers to a missing setting", ref.name)
+	case other == "":
+		return "", false, e.fail("it refers to a name that several keys map to", ref.name)
+	case e.started[other] && !e.finished[other]:
+		return "", false, e.fail("its references form a cycle", ref.name)
+	}
+	if err := e.expand(other); err != nil {
+		return "", false, err
+	}
+	return e.insert(ref, e.values[other])
+}
+
+// insert is resolve for a reference whose source has been expanded.
+func (e *valueExpansion) insert(ref valueRef, source layerValue) (value string, found bool, _ error) {
+	value = source.text()
+	e.hasSource = true
+	e.result.isSecret = e.result.isSecret || source.isSecret
+	e.result.isLimited = e.result.isLimited || source.isLimited
+	e.size += len(value)
+	e.inserted += len(value)
+
+	isEmpty := value == "" && ref.rejectsEmpty
+	switch {
+	case isEmpty && !ref.hasDefault:
+		return "", false, e.fail("it refers to an empty setting", ref.name)
+	case e.size > e.maxValue:
+		return "", false, e.tooLarge()
+	case e.inserted > maxExpandedTotal:
+		return "", false, e.fail(fmt.Sprintf("all references together insert more than %d bytes", maxExpandedTotal), "")
+	}
+	if breaksURL(ref, source) {
+		e.note(noteBreaksURL)
+	}
+	return value, !isEmpty, nil
+}
+
+func (e *valueExpansion) fail(problem, name string) error {
+	if e.stored.isSecret {
+		name = ""
+	}
+	return expandError{e.stored.layer, e.stored.key, problem, name}
+}
+
+func (e *valueExpansion) tooLarge() error {
+	return e.fail(fmt.Sprintf("the result exceeds %d bytes", e.maxValue), "")
+}
+
+// refersToOther reports whether the value of a key refers to another setting, or to one that it
+// overrides.
 func (x *expander) refersToOther(key string) bool {
 	v := x.values[key]
 	return v.mayRefer() && slices.ContainsFunc(referredNames(v.Value), func(name string) bool {
-		other := x.keys[name]
-		return other != "" && x.values[other].key != v.key
+		other, _, _ := x.find(key, name)
+		return other != ""
 	})
 }

@@ -17,7 +17,10 @@ func expanderFor(texts map[string]string) *expander {
 	for key, text := range texts {
 		values[key] = layerValue{typedValue: typedValue{text, "string"}, key: key}
 	}
-	return newExpander(values, maxExpandedValue, func(int, string) bool { return true })
+	x := newExpander(newNameScope(values, func(int, string) bool { return true }))
+	x.before = func(int) (nameScope, error) { return nameScope{}, nil }
+	x.reveal = func(v layerValue) (typedValue, error) { return v.typedValue, nil }
+	return x
 }
 
 // expandText returns the value of V, next to a few other settings.
@@ -60,7 +63,7 @@ func TestReferenceSyntax(t *testing.T) {
 		"${NO?hidden}":      "V: it refers to a missing setting (NO)",
 		"${NO:-${NEITHER}}": "V: it refers to a missing setting (NEITHER)",
 		"${EMPTY:?hidden}":  "V: it refers to an empty setting (EMPTY)",
-		"${V:-hidden}":      "V: it refers to itself",
+		"hidden${V}":        "V: it refers to a missing setting",
 		"${LOOP}":           "LOOP: its references form a cycle",
 	} {
 		if _, err := expandText(text); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hidden") {

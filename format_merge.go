@@ -77,7 +77,17 @@ type layerValue struct {
 	isField  bool   // of the object that is stored under key
 	order    []int  // sorts the fields of an object as they were written
 
-	isLimited bool // holds text from a layer under -allow; set only by -expand
+	isLimited bool         // holds text from a layer under -allow; set only by -expand
+	parts     []layerValue // see storedParts
+}
+
+// storedParts returns the stored values that make up v. They are several once a later layer has
+// changed one of its items.
+func (v layerValue) storedParts() []layerValue {
+	if v.parts == nil {
+		return []layerValue{v}
+	}
+	return v.parts
 }
 
 // A merger merges layers. While it does, a field of an object that is stored whole can be a key of

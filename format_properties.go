@@ -220,8 +220,8 @@ func (w *docWriter) writeProperties(root docNode) {
 			path := slices.Clone(path)
 			root.walkProperties(nil, func(first []string, _ string) bool {
 				if propertyName(first) == name && !slices.Equal(first, path) {
-					w.fail(errConflict.quotef("%s and %s are both the property %q; delete or rename one of them",
-						describePath(first), describePath(path), truncate(name, 100)))
+					w.fail(errConflict.quotef("%s are both the same property; delete or rename one of them",
+						describePair(w.keyAt(first), w.keyAt(path))))
 				}
 				return w.err == nil
 			})

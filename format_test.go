@@ -568,8 +568,8 @@ func TestRenderDocumentErrors(t *testing.T) {
 	}{
 		{formatJSON, []string{"a = hunter2", "a.b = 1", "a/b/c = 1"}, "a is both a value and the parent of a/b/c"},
 		{formatProperties, []string{"a json {}", "a/b = 1"}, "a is both a value and the parent of a/b"},
-		{formatProperties, []string{"a.b = hunter2", "a/b = 1"}, `"a.b" and "a/b" are both the property`},
-		{formatProperties, []string{"a json [1]", "a[0] = 1"}, "both the property"},
+		{formatProperties, []string{"a.b = hunter2", "a/b = 1"}, `"a.b" and "a/b" are both the same property`},
+		{formatProperties, []string{"a json [1]", "a[0] = 1"}, "both the same property"},
 		{formatTOML, []string{"a/b json null"}, `"a/b" holds a null`},
 		{formatTOML, []string{`a json ["hunter2", null]`}, `"a" holds a null`},
 		{formatTOML, []string{"a number 9223372036854775808"}, "64 bits"},

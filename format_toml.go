@@ -238,12 +238,6 @@ func decodeTOMLValue(text string) (any, error) {
 	return table["v"], err
 }
 
-// describePath returns a path as a key, for messages.
-func describePath(path []string) string {
-	names := slices.DeleteFunc(slices.Clone(path), func(name string) bool { return name == "" })
-	return strconv.Quote(truncate(strings.Join(names, "/"), 100))
-}
-
 var tomlDatetime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d|(\d{4}-\d\d-\d\d[Tt ])?\d\d:\d\d:[0-5]\d(\.\d+)?([Zz]|[-+]\d\d:\d\d)?)$`)
 
 // isTOMLDatetime reports whether s is a date, a time or both in TOML 1.0. The server does not
@@ -309,10 +303,10 @@ func (w *docWriter) writeTOMLValue(n docNode, path []string) {
 	switch {
 	case w.err != nil:
 	case n.kind == kindNull:
-		w.fail(errConflict.quotef("%s holds a null, which TOML lacks; remove it, or use JSON or YAML", describePath(path)))
+		w.fail(errConflict.quotef("%s holds a null, which TOML lacks; remove it, or use JSON or YAML", w.keyAt(path)))
 	case n.kind == kindNumber && !fitsTOMLNumber(n.text):
 		w.fail(errConflict.quotef("%s holds a number beyond TOML's 64 bits; store it as a string, or use JSON or YAML",
-			describePath(path)))
+			w.keyAt(path)))
 	case n.kind == kindString:
 		w.write(quoteString(n.text))
 	case n.isContainer():

@@ -509,6 +509,7 @@ func (s *server) importFlatFile(c *request) error {
 // importParsed imports a file. PUT also deletes the keys that the file omits.
 func (c *request) importParsed(w write, parsed parsedFile) error {
 	prune := c.r.Method == http.MethodPut
+	w.isTransfer = true
 	var listed keyMatcher // by the last plan
 	w.restates = func(v *view, key string) bool { return prune || listed(v, key) }
 	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {

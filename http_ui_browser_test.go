@@ -43,7 +43,7 @@ func consoleCluster(t *testing.T) *cluster {
 	consoleRuns[t.Name()]++
 	run := consoleRuns[t.Name()]
 	if consoleClusters[run] == nil {
-		consoleClusters[run] = startCluster(&suite, 3, stableLeader)
+		consoleClusters[run] = startConsoleCluster(&suite, 3, stableLeader)
 	}
 	return consoleClusters[run].forTest(t)
 }
@@ -708,7 +708,7 @@ func keepReporting(t *testing.T, n *node, key, ns string, report programReport) 
 // TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
 func TestConsoleAccessibility(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop-production" // isolated, to keep the pages small
+	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop-production" // isolated, to keep the pages small
 	dir := t.TempDir()
 	installTool(t, dir, "npm", "install", "axe-core@4.14.1")
 	n.patch(t, "shop.rules", `{"RULES_FOR":"shop-*","a/one":"1..9"}`)
@@ -892,7 +892,7 @@ const widenTimesJS = `[...document.querySelectorAll('time')].filter(e => /now|ag
 // controls are large enough on a touch screen.
 func TestConsoleLayout(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated from other tests' namespaces
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated from other tests' namespaces
 	long := "a/" + strings.Repeat("very-long-name-", 12) + "/end"
 	for _, ns := range []string{"shop-production", "shop-staging"} {
 		n.patch(t, ns, `{"DATABASE_HOST":"db-`+ns+`.internal","CHRISTMAS_BANNER_ENABLED":true,"OPENING_HOURS":"Mo-Fr 9:00-18:00"}`)
@@ -952,7 +952,7 @@ func TestConsoleLayout(t *testing.T) {
 // the time from the start of navigation until the first rows are painted, which should be under
 // 300 ms, and how long a change takes to appear.
 func BenchmarkConsole(b *testing.B) {
-	n, batches := startCluster(b, 1).nodes[0], 20
+	n, batches := startConsoleCluster(b, 1).nodes[0], 20
 	if testing.Short() {
 		batches = 1
 	}
@@ -1008,7 +1008,7 @@ func BenchmarkConsole(b *testing.B) {
 // applied exactly once. It then watches the remaining nodes on the Cluster page as another one dies.
 func TestConsoleLeaderKilled(t *testing.T) {
 	b := openBrowser(t)
-	c := startCluster(t, 3)
+	c := startConsoleCluster(t, 3)
 	leader, followers := c.roles()
 	n, other := followers[0], followers[1]
 	n.put(t, "shop", "a", "1")
@@ -1050,7 +1050,7 @@ func TestConsoleLeaderKilled(t *testing.T) {
 // write that timed out, both if it was applied and if it was not.
 func TestConsoleUnknownOutcome(t *testing.T) {
 	b := openBrowser(t)
-	n := startCluster(t, 1).nodes[0]
+	n := startConsoleCluster(t, 1).nodes[0]
 	n.put(t, "shop", "a", "1")
 	var deliver atomic.Bool
 	proxy := newNodeProxy(t, n)
@@ -1086,7 +1086,7 @@ func TestConsoleUnknownOutcome(t *testing.T) {
 // TestConsoleOutage checks that an open tab reports node failures and keeps unsaved input.
 func TestConsoleOutage(t *testing.T) {
 	b := openBrowser(t)
-	c := startCluster(t, 3)
+	c := startConsoleCluster(t, 3)
 	leader, followers := c.roles()
 	n, others := followers[0], []*node{leader, followers[1]}
 	n.put(t, "shop", "a", "1")
@@ -1140,7 +1140,7 @@ func TestConsoleOutage(t *testing.T) {
 // TestConsoleHome starts with an empty store, and checks how the home page groups namespaces.
 func TestConsoleHome(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
 	p := b.openSignedIn(n, adminKey, "")
 	p.waitText("No settings yet")
 	p.waitText("curl -X PUT")
@@ -1176,4 +1176,10 @@ func TestConsoleHome(t *testing.T) {
 		p.visit(address)
 		p.waitText(want, "#main")
 	}
+}
+
+// startConsoleCluster is startCluster with KeepSecretsEncrypted, as after "confman init".
+func startConsoleCluster(tb testing.TB, size int, edits ...edit) *cluster {
+	tb.Helper()
+	return startCluster(tb, size, append([]edit{keepSecretsEncrypted(true)}, edits...)...)
 }

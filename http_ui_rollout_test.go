@@ -14,7 +14,7 @@ import (
 // TestConsoleShowsRollout follows a good and a bad change in a tab that has saved neither.
 func TestConsoleShowsRollout(t *testing.T) {
 	t.Parallel()
-	b, c, ns := openBrowser(t), startCluster(t, 1), "shop-production" // isolated, because every page shows a failure
+	b, c, ns := openBrowser(t), startConsoleCluster(t, 1), "shop-production" // isolated, because every page shows a failure
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, n.addKey(t, "shop", "app", ns), n)
@@ -85,7 +85,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 // that the web UI promises and offers only what works.
 func TestConsoleStoppedRollouts(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
 	s := newShell(t, n.addKey(t, "shop", "app", "shop"), n)
 	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key"))
 	n.put(t, "shop", "LEVEL", "1")
@@ -134,7 +134,7 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 // offer to restore it follows the validation rules.
 func TestConsoleDeletedLayer(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
 	n.put(t, ns, "LEVEL", "1")
 	startRolling(t, n.addKey(t, ns, "app", ns), n, ns)
 	n.waitForRollout(t, ns, rolloutComplete, 1)

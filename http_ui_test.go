@@ -504,7 +504,7 @@ func TestConsoleRevert(t *testing.T) {
 // redact them, and that they disappear from views that are already open.
 func TestConsoleRedact(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
 	for _, value := range []string{"hunter1", "hunter2", "same", "hunter3", "same"} {
 		n.put(t, "web", "token", value)
 	}
@@ -547,7 +547,7 @@ func TestConsoleRedact(t *testing.T) {
 // is reported after saving, and what becomes of a bad change to an application without -rolling.
 func TestConsoleRollout(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), startCluster(t, 1) // isolated, because every page shows a failure
+	b, c := openBrowser(t), startConsoleCluster(t, 1) // isolated, because every page shows a failure
 	n, ns := c.nodes[0], "shop"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, n)
@@ -616,7 +616,7 @@ func TestConsoleRollout(t *testing.T) {
 // and rolls a change back only if the leader cannot.
 func TestConsoleRollingGroups(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), startCluster(t, 1) // isolated, because every page shows a failure
+	b, c := openBrowser(t), startConsoleCluster(t, 1) // isolated, because every page shows a failure
 	n := c.nodes[0]
 	n.put(t, "common", "LEVEL", "1")
 	for _, role := range []string{"app", "reader"} {
@@ -679,7 +679,7 @@ func TestConsoleRollingGroups(t *testing.T) {
 // nowhere.
 func TestConsoleLockedOut(t *testing.T) {
 	t.Parallel()
-	b, c, ns := openBrowser(t), startCluster(t, 1), "shop" // isolated, because every page shows a failure
+	b, c, ns := openBrowser(t), startConsoleCluster(t, 1), "shop" // isolated, because every page shows a failure
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
 	key := c.putAPIKey("old", `{"role":"reader","namespaces":["shop"]}`)
@@ -735,7 +735,7 @@ func TestConsoleLockedOut(t *testing.T) {
 // TestConsoleWatches sends the reports of two instances, to check the watch on each saved change.
 func TestConsoleWatches(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
 	n.patch(t, ns, `{"A":"good","B":"good"}`)
 	latest := func() uint64 { return n.lastEvent(t, ns).Revision }
 	var senders []func(programReport)
@@ -805,7 +805,7 @@ func TestConsoleWatches(t *testing.T) {
 func TestConsoleClicks(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t)
-	n := startCluster(t, 1).nodes[0]
+	n := startConsoleCluster(t, 1).nodes[0]
 	n.patch(t, "shop-prod", `{"checkout/express":false,"checkout/limit":500}`)
 	for _, width := range []int{1280, 390} {
 		n.put(t, "shop-prod", "checkout/limit", "100")
@@ -1082,7 +1082,7 @@ func TestConsoleCommonTasks(t *testing.T) {
 // TestConsoleAPIKeys creates an API key, uses it as the web UI suggests, edits it and revokes it.
 func TestConsoleAPIKeys(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), startCluster(t, 3)
+	b, c := openBrowser(t), startConsoleCluster(t, 3)
 	n := c.nodes[0]
 	n.put(t, "shop-dev", "GREETING", "hello")
 	n.put(t, "common", "a", "1")
@@ -1449,7 +1449,7 @@ func TestConsoleAudit(t *testing.T) {
 // TestConsoleReads checks that an open tab makes its user a reader only of what it shows.
 func TestConsoleReads(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), startCluster(t, 1)
+	b, c := openBrowser(t), startConsoleCluster(t, 1)
 	n := c.nodes[0]
 	check := func(want string) {
 		t.Helper()
@@ -1485,7 +1485,7 @@ func TestConsoleReads(t *testing.T) {
 // TestConsoleOffboarding follows an admin who revokes a leaver's API key and finishes the job.
 func TestConsoleOffboarding(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), startCluster(t, 1) // isolated, because it uses confman.names
+	b, c := openBrowser(t), startConsoleCluster(t, 1) // isolated, because it uses confman.names
 	n := c.nodes[0]
 	s := newShell(t, adminKey, n)
 	run := func(s *shell, args ...string) {
@@ -1584,7 +1584,7 @@ func TestConsoleOffboarding(t *testing.T) {
 // TestConsoleKeepsQuiet checks that routine matters get neither a warning nor a row of their own.
 func TestConsoleKeepsQuiet(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because it uses confman.names
 	s := newShell(t, adminKey, n)
 	ana, owner := s.newAgeKey("ana.key"), s.newAgeKey("owner.key")
 	s.wantExit(0, "", "share -always -y * owner "+owner)
@@ -1675,7 +1675,7 @@ func TestConsoleEnvSecrets(t *testing.T) {
 // rule, and then looks at who can decrypt and who has read them.
 func TestConsolePromotion(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because it uses confman.names
 	const from, to = "pay-stg", "pay-prd"
 	s, other := newShell(t, adminKey, n), newShell(t, adminKey, n)
 	hosts := s.newAgeKey("age.key")
@@ -1783,7 +1783,7 @@ func TestConsolePromotion(t *testing.T) {
 // TestConsoleApplications checks that every tab shows a failed rollout, wherever it was started.
 func TestConsoleApplications(t *testing.T) {
 	t.Parallel()
-	b, c, service := openBrowser(t), startCluster(t, 3), "console-apps" // isolated, because every page shows a failure
+	b, c, service := openBrowser(t), startConsoleCluster(t, 3), "console-apps" // isolated, because every page shows a failure
 	n, ns := c.nodes[0], service+"-prod"
 	n.put(t, service+"-dev", "LEVEL", "1")
 	n.put(t, ns, "LEVEL", "1")
@@ -1816,7 +1816,7 @@ func TestConsoleApplications(t *testing.T) {
 // restarts nothing is awaited after a save.
 func TestConsoleSyncedObjects(t *testing.T) {
 	t.Parallel()
-	b, n, service := openBrowser(t), startCluster(t, 1).nodes[0], "console-sync" // isolated, because every page shows a failure
+	b, n, service := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "console-sync" // isolated, because every page shows a failure
 	ns, prod := service+"-dev", service+"-prod"
 	n.put(t, ns, "LEVEL", "1")
 	n.put(t, prod, "LEVEL", "0")
@@ -1966,7 +1966,7 @@ func TestConsoleImportExport(t *testing.T) {
 // never displays a secret or replaces one with plaintext.
 func TestConsoleSecrets(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "vault" // isolated, because it uses confman.names
+	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "vault" // isolated, because it uses confman.names
 	s := newShell(t, adminKey, n)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/DB_PASSWORD")
 	p.allowErrors("409", "412")

@@ -205,10 +205,17 @@ var processNaming = naming{own: envCaseSensitive}
 
 // decrypt returns l with the secrets decrypted as far as possible; validate reports the rest. It
 // omits AGE_RECIPIENTS, so that adding a recipient restarts nothing.
-func (l layer) decrypt() layer {
+func (l layer) decrypt() layer { return l.decryptWith(tryDecrypt) }
+
+// keepEncrypted is like decrypt, but leaves the secrets as they are stored.
+func (l layer) keepEncrypted() layer {
+	return l.decryptWith(func(v typedValue) typedValue { return v })
+}
+
+func (l layer) decryptWith(decrypt func(typedValue) typedValue) layer {
 	l.decrypted = map[string]string{}
 	for name, value := range l.supplied() {
-		l.decrypted[name] = tryDecrypt(typedValue{value, "string"}).text()
+		l.decrypted[name] = decrypt(typedValue{value, "string"}).text()
 	}
 	delete(l.decrypted, recipientsKey)
 
@@ -216,7 +223,7 @@ func (l layer) decrypt() layer {
 	for key, v := range l.Entries {
 		isNeeded := key != recipientsKey && (l.delivery.dotnet || l.delivery.writes(key))
 		if isNeeded && l.suppliesKey(key) {
-			l.keys[key] = tryDecrypt(v)
+			l.keys[key] = decrypt(v)
 		}
 	}
 	return l
@@ -277,7 +284,7 @@ func (ls layers) last(name string) int {
 }
 
 // validateEnv returns an error if a process cannot be started with these variables.
-func validateEnv(env map[string]string) error {
+func (ls layers) validateEnv(env map[string]string) error {
 	total := len(strings.Join(os.Environ(), " "))
 	largest := ""
 	for _, name := range slices.Sorted(maps.Keys(env)) {
@@ -286,10 +293,10 @@ func validateEnv(env map[string]string) error {
 		total += size + 10 // "=", NUL and a pointer
 		if size > maxVariableSize {
 			return fmt.Errorf(`%s is too large for an environment variable (%d bytes, limit %d); write it to a file with -file KEY=PATH`,
-				name, len(value), maxVariableSize)
+				ls.publicName(name), len(value), maxVariableSize)
 		}
 		if strings.Contains(value, "\x00") {
-			return fmt.Errorf("%s contains a NUL byte, which is invalid in an environment variable; encode the value", name)
+			return fmt.Errorf("%s contains a NUL byte, which is invalid in an environment variable; encode the value", ls.publicName(name))
 		}
 		if len(value) >= len(env[largest]) {
 			largest = name
@@ -297,9 +304,17 @@ func validateEnv(env map[string]string) error {
 	}
 	if total > maxEnvSize {
 		return fmt.Errorf("the environment exceeds the system limit of %d bytes; move large values such as %s (%d bytes) to files",
-			maxEnvSize, largest, len(env[largest]))
+			maxEnvSize, ls.publicName(largest), len(env[largest]))
 	}
 	return nil
+}
+
+// publicName is publicNames for one variable in an error, which may end up in a report.
+func (ls layers) publicName(variable string) string {
+	if len(ls) == 0 || !ls[0].delivery.dotnet {
+		return variable
+	}
+	return ls.publicNames([]string{variable})[0]
 }
 
 // decryptionError returns an error if any secrets in env are still encrypted.
@@ -310,7 +325,7 @@ func (ls layers) decryptionError(env map[string]string) error {
 			continue
 		}
 		l := ls[ls.last(name)]
-		errs.add(name, l.whyEncrypted(l.Values[name]))
+		errs.add(ls.publicName(name), l.whyEncrypted(l.Values[name]))
 	}
 	return errs.err()
 }

@@ -1,4 +1,4 @@
-// This file applies -expand to layers, for run, sync and export. The layers and the cache always
+// This file applies -expand to layers, for run, sync, export and get. The layers and the cache always
 // hold the values as stored, and only what is merged from them is expanded. The references
 // themselves are in format_expand.go.
 
@@ -6,6 +6,7 @@ package main
 
 import (
 	"flag"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -21,9 +22,32 @@ func (l layer) alone() layers {
 	return layers{l}
 }
 
-// newExpander returns an expander for a copy of values that were merged from the layers. They can
-// also refer to the keys that have files of their own.
-func (ls layers) newExpander(merged map[string]layerValue, maxValue int) *expander {
+// A mergeFunc merges layers in one way: as variables, or as some kind of file.
+type mergeFunc func(layers) (*merger, error)
+
+// mergeByKey returns the mergeFunc for layers.merge.
+func mergeByKey(isDotnet bool, includes func(key string) bool) mergeFunc {
+	return func(ls layers) (*merger, error) { return ls.merge(isDotnet, includes) }
+}
+
+// mergeVariables is env with the type and origin of each value. It cannot fail.
+func (ls layers) mergeVariables() (*merger, error) {
+	merged := map[string]layerValue{}
+	for i, l := range ls {
+		passed := slices.DeleteFunc(slices.Collect(maps.Keys(l.Entries)), l.delivery.hasOwnFile)
+		keys, _, _ := processNaming.names(slices.Values(passed))
+		for name, text := range l.decrypted {
+			stored := l.Entries[keys[name]]
+			v := typedValue{text, stored.plainType()}
+			merged[name] = layerValue{typedValue: v, layer: i, key: keys[name], isSecret: isEncrypted(stored.Value)}
+		}
+	}
+	return &merger{values: merged}, nil
+}
+
+// newNameScope returns a copy of values that were merged from the layers, together with the keys that
+// have files of their own.
+func (ls layers) newNameScope(merged map[string]layerValue) nameScope {
 	values := map[string]layerValue{}
 	for i, l := range ls {
 		for key, v := range l.keys {
@@ -37,82 +61,103 @@ func (ls layers) newExpander(merged map[string]layerValue, maxValue int) *expand
 		v.isLimited = ls[v.layer].allowed != nil
 		values[key] = v
 	}
-	return newExpander(values, maxValue, func(layer int, name string) bool { return ls[layer].allowed.allows(name) })
+	return newNameScope(values, func(layer int, name string) bool { return ls[layer].allowed.allows(name) })
 }
 
-// expand replaces the references in values that were merged from the layers.
-func (ls layers) expand(merged map[string]layerValue, asVariables bool) error {
-	maxValue := maxExpandedValue
-	if asVariables {
-		maxValue = maxVariableSize
+// newExpander returns an expander for m, which is the result of merge. It fails if it needs a secret
+// that the layers have not decrypted.
+func (ls layers) newExpander(m *merger, merge mergeFunc) *expander {
+	x := newExpander(ls.newNameScope(m.values))
+	x.reveal = func(v layerValue) (typedValue, error) {
+		return v.typedValue, ls.keyDecryptionError(map[string]layerValue{v.key: v})
 	}
-	x := ls.newExpander(merged, maxValue)
-	if err := ls.keyDecryptionError(x.values); err != nil { // ciphertext must not be inserted
+	scopes := map[int]nameScope{}
+	x.before = func(layer int) (nameScope, error) {
+		if _, ok := scopes[layer]; !ok {
+			earlier, err := merge(ls[:layer])
+			if err != nil {
+				return nameScope{}, err
+			}
+			scopes[layer] = ls[:layer].newNameScope(earlier.values)
+		}
+		return scopes[layer], nil
+	}
+	return x
+}
+
+// expand replaces the references in m, which is the result of merge, and adds to its notes.
+func (ls layers) expand(m *merger, merge mergeFunc, asVariables bool) error {
+	x := ls.newExpander(m, merge)
+	if asVariables {
+		x.maxValue = maxVariableSize
+	}
+	if err := ls.keyDecryptionError(x.values); err != nil { // names them all at once
 		return err
 	}
-	for _, key := range slices.Sorted(maps.Keys(merged)) {
+	return x.expandInto(m)
+}
+
+// expandInto expands the values that m has, and adds to its notes.
+func (x *expander) expandInto(m *merger) error {
+	for _, key := range slices.Sorted(maps.Keys(m.values)) {
 		if err := x.expand(key); err != nil {
 			return err
 		}
-		merged[key] = x.values[key]
+		m.values[key] = x.values[key]
 	}
+	m.notes = append(m.notes, limitMessages(uniqueStrings(x.notes))...)
 	return nil
-}
-
-// variables is env with the type and origin of each value.
-func (ls layers) variables() map[string]layerValue {
-	merged := map[string]layerValue{}
-	for i, l := range ls {
-		passed := slices.DeleteFunc(slices.Collect(maps.Keys(l.Entries)), l.delivery.hasOwnFile)
-		keys, _, _ := processNaming.names(slices.Values(passed))
-		for name, text := range l.decrypted {
-			stored := l.Entries[keys[name]]
-			v := typedValue{text, stored.plainType()}
-			merged[name] = layerValue{typedValue: v, layer: i, key: keys[name], isSecret: isEncrypted(stored.Value)}
-		}
-	}
-	return merged
 }
 
 // expandEnv replaces the references in the variables of o.
 func (ls layers) expandEnv(o *output) error {
-	variables := ls.variables()
-	if err := ls.expand(variables, !ls[0].delivery.filesOnly); err != nil {
+	m, _ := ls.mergeVariables()
+	if err := ls.expand(m, layers.mergeVariables, !ls[0].delivery.filesOnly); err != nil {
 		return err
 	}
+	o.notes = append(o.notes, m.notes...)
 	o.limited = map[string]bool{}
-	for name, v := range variables {
-		o.env[name], o.limited[name] = v.Value, v.isLimited
+	for name, v := range m.values {
+		o.env[name] = v.Value
+		o.limited[name] = v.isLimited
 	}
 	return nil
 }
 
-// suggestExpand warns if values refer to other settings and -expand is missing. It reports whether
-// it has warned.
-func (ls layers) suggestExpand() bool {
-	d := ls[0].delivery
-	if d.expand || slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
-		return false
+// referringKeys returns the stored keys whose values -expand would fill in from other settings.
+func (ls layers) referringKeys(merge mergeFunc) (keys []string) {
+	m, err := merge(ls)
+	if err != nil { // the caller reports it
+		return nil
 	}
-	var keys []string
-	find := func(merged map[string]layerValue) {
-		x := ls.newExpander(merged, 0)
-		for key, v := range merged {
-			if !d.hasOwnFile(v.key) && x.refersToOther(key) {
-				keys = append(keys, v.key)
-			}
+	x := ls.newExpander(m, merge)
+	for key, v := range m.values {
+		if !ls[0].delivery.hasOwnFile(v.key) && x.refersToOther(key) {
+			keys = append(keys, v.key)
 		}
 	}
-	find(ls.variables())
-	if d.dotnet || slices.ContainsFunc(d.files, managedFile.isDocument) {
-		m, _ := ls.merge(d.dotnet, everyKey) // validate reports an error
-		find(m.values)
+	return keys
+}
+
+// missingExpandNotes suggests -expand if the delivery lacks it, and values refer to other settings.
+func (ls layers) missingExpandNotes() []string {
+	d := ls[0].delivery
+	if d.expand || slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
+		return nil
 	}
-	if keys == nil {
-		return false
+	keys := ls.referringKeys(layers.mergeVariables)
+	if d.dotnet || slices.ContainsFunc(d.files, managedFile.isDocument) {
+		keys = append(keys, ls.referringKeys(mergeByKey(d.dotnet, everyKey))...)
+	}
+	return suggestExpand(keys)
+}
+
+// suggestExpand returns the note about a result of referringKeys, if that is not empty.
+func suggestExpand(keys []string) []string {
+	if len(keys) == 0 {
+		return nil
 	}
 	slices.Sort(keys)
-	warnf("these values refer to other settings: %s; add -expand unless the application resolves ${NAME} itself",
-		truncate(strings.Join(slices.Compact(keys), ", "), 200))
-	return true
+	return []string{fmt.Sprintf("these values refer to other settings: %s; add -expand unless the application resolves ${NAME} itself",
+		truncate(strings.Join(slices.Compact(keys), ", "), 200))}
 }

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -45,6 +46,24 @@ func TestExpandLayers(t *testing.T) {
 		{layers: "Db/Host = 1 | Db__Host = 2; U = ${Db__Host} | Db/Host = 3", flags: "dotnet", want: "3"},
 		{layers: "U = ${Db__Host}; Db__Host = 1 | Db/Port = 2", want: "1"},
 		{layers: "U = ${NO} | U = 1", want: "1"},
+
+		// A value's own name means what the earlier layers supply.
+		{layers: "U = ${U:-3000}", want: "3000"},
+		{layers: "U = ${U}", phrase: "missing setting"},
+		{layers: "U = 80 | U = ${U:-3000}", want: "80"},
+		{layers: "U = a | A = 1 | U = ${U} b ${U} | U = ${U} c", want: "a b a c"},
+		{layers: "U = a | U = ${U} b | U = ${U} c", flags: "a.json", want: "a b c"},
+		{layers: "U = a | U = ${U} b", flags: "dotnet", want: "a b"},
+		{layers: "U = ${H}; H = dev | U = ${U} b; H = prod", want: "prod b"},
+		{layers: "O = a | o = ${O} b; U = ${o}, ${O}", want: "a b, a b"},
+		{layers: "o = ${O} b; U = ${o} | O = c", want: "c b"},
+		{layers: "U = ${NO} | U = ${U}", phrase: "missing setting (NO)"},
+		{layers: "U = ${A}; A = ${U} | U = ${U}", phrase: "cycle"},
+		{layers: "a.b = 1; a-b = 2 | A_B = ${A_B}", flags: "a.json", phrase: "several keys"},
+		{layers: "S = s | U = ${S} | U = <${U}>", allow: "U", want: "<${S}>"},
+		{layers: "U = a | U = b | U = <${U}>", allow: "T", want: "<a>"},
+		{layers: "U = a | U = ${U}", allow: "U", want: "${U}"},
+		{layers: "S = s | U = $ | U = ${U}S", allow: "U", flags: "a.env", phrase: "unsafe in a .env file: U;"},
 
 		// Types.
 		{layers: "U = ${N} ${B} ${J} ${Z:-null}; N number 1.10; B bool true; J json [\"${N}\"]; Z json null", want: `1.10 true ["${N}"] null`},
@@ -95,6 +114,37 @@ func TestExpandLayers(t *testing.T) {
 	}
 }
 
+func TestExpandWarnings(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		layers, file string
+		note, key    string // empty for no warning
+	}{
+		{"u = db://a:${P}@h/${P}; P = x/y", "", noteBreaksURL, "u"},
+		{"U = db://${N}:${P:?set it}@h; N = a@b; P = 1", "", noteBreaksURL, "U"},
+		{"U = db://a:${NO:-${P}}@h; P = 100%", "a.json", noteBreaksURL, "U"},
+		{"U = db://a:${P}@h; P = x%2Fy+z==", "", "", ""},
+		{"U = https://${H}/a@b?q=${H}; H = h/p+", "", "", ""},
+		{`cors/origins json ["https://${SITE}"] | SITE = a`, "", noteNotString, "cors/origins"},
+		{`O json {"a":"${SITE}"} | O/b = 1; SITE = a`, "a.json", noteNotString, "O"},
+		{`L json ["a"] | L__0 = ${SITE}; SITE = a`, "appsettings.json", noteNotString, "L__0"},
+		{`L json ["${SITE}"] | L__0 = b; SITE = a`, "appsettings.json", "", ""},
+		{`L json ["${HOME}"]`, "", "", ""},
+		{"U = ${db-host}; db-host = h", "", noteHyphen, "U"},
+		{"U = ${db-host}; db-host = h", "a.yaml", noteHyphen, "U"},
+		{"U = ${db-port} ${db:-host} $${k9; db-host = h", "", "", ""},
+	} {
+		var want []string
+		if tc.note != "" {
+			want = append(want, fmt.Sprintf(tc.note, tc.key))
+		}
+		got := expandingLayers(clientWithFiles(strings.Fields(tc.file)...), tc.layers).warnings()
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: got %q, want %q", tc.layers, got, want)
+		}
+	}
+}
+
 func TestExpandSameOutput(t *testing.T) {
 	t.Parallel()
 	for _, files := range [][]string{nil, {"a.json"}} {
@@ -119,7 +169,7 @@ func TestExpandReasons(t *testing.T) {
 	}{
 		{"U = ${A} | A = 1", "U = ${B} | A = 1", []string{missing, ""}},
 		{"U = ${A} | A = 1", "U = ${A} | B = 1", []string{"", other}},
-		{"U = ${A} | A = 1", "U = ${A}; V = \x00 | A = 1", []string{validateEnv(map[string]string{"V": "\x00"}).Error(), ""}},
+		{"U = ${A} | A = 1", "U = ${A}; V = \x00 | A = 1", []string{layers{}.validateEnv(map[string]string{"V": "\x00"}).Error(), ""}},
 		{"U = ${A:-1} | A = 2", "U = ${B:-1} | A = ${B}", []string{other, strings.Replace(missing, "U", "A", 1)}},
 	} {
 		s := settingsState{current: expandingLayers(new(apiClient), tc.current), latest: expandingLayers(new(apiClient), tc.latest)}

@@ -248,3 +248,28 @@ func TestValidateScript(t *testing.T) {
 		t.Errorf("the file holds %q, want the previous contents", got)
 	}
 }
+
+// TestReasonsOmitSecretFields checks the reports about a JSON secret that cannot be delivered.
+func TestReasonsOmitSecretFields(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct{ file, plaintext string }{ // without a file, -env dotnet
+		{"a.toml", `{"hidden":null}`},
+		{"a.toml", `[{"hidden":[1e999]}]`},
+		{"a.properties", `{"hidden.a":1,"hidden":{"a":2}}`},
+		{"appsettings.json", `{"hidden":1,"HIDDEN":2}`},
+		{"", `{"hidden__a":1,"hidden":{"a":2}}`},
+		{"", `{"hidden=":1}`},
+		{"", `{"hidden":"\u0000"}`},
+		{"", `{"hidden":"` + secretHeader + `"}`},
+		{"", `{"hidden":"` + strings.Repeat("x", maxVariableSize) + `"}`},
+	} {
+		c := clientWithFiles(strings.Fields(tc.file)...)
+		c.delivery.dotnet = tc.file == ""
+		l := c.prepareLayer(reference{ns: "web"}, layer{Entries: map[string]typedValue{"api/tokens": {secretHeader, "string"}}})
+		l = l.decryptWith(func(typedValue) typedValue { return typedValue{tc.plaintext, "json"} })
+		reason := layers{l}.invalidReason(0)
+		if !strings.Contains(reason, "api/tokens") || strings.Contains(strings.ToLower(reason), "hidden") {
+			t.Errorf("%.50s in %q: got %q, want only the stored key", tc.plaintext, tc.file, reason)
+		}
+	}
+}

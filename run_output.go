@@ -24,6 +24,9 @@ type delivery struct {
 	expand    bool // replace ${NAME} in values; see run_expand.go
 }
 
+// deliveryByKey delivers every key, under no variable name.
+var deliveryByKey = delivery{files: []managedFile{{format: formatJSON}}, filesOnly: true}
+
 // A managedFile is one use of -file.
 type managedFile struct {
 	path   string
@@ -122,9 +125,10 @@ func (ls layers) output() output {
 		o.err = ls.expandEnv(&o)
 	}
 	merge := func(path string, includes func(key string) bool) (values map[string]typedValue) { // "" is -env dotnet
-		m, err := ls.merge(path == "" || isDotnetFile(path), includes)
+		byKey := mergeByKey(path == "" || isDotnetFile(path), includes)
+		m, err := byKey(ls)
 		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil && d.expand {
-			o.err = ls.expand(m.values, path == "")
+			o.err = ls.expand(m, byKey, path == "")
 		}
 		if o.err == nil {
 			values, o.err = m.typedValues()
@@ -165,7 +169,7 @@ func (ls layers) warnings() []string {
 	if slices.ContainsFunc(ls[0].delivery.files, func(f managedFile) bool { return f.format == formatEnv }) {
 		o.notes = append(o.notes, envFileNotes(o.env, true)...)
 	}
-	return uniqueStrings(o.notes) // each file has its own merge
+	return uniqueStrings(o.notes, ls.missingExpandNotes()) // each file has its own merge
 }
 
 // commandEnv returns the variables that the command receives.
@@ -232,7 +236,7 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 		case size > maxEnvSize:
 			return fmt.Errorf("with %s, the environment exceeds the system limit of %d bytes; use -file", key, maxEnvSize)
 		case taken:
-			return fmt.Errorf("keys %s and %s both map to the variable %s; rename one of them, or use -file", other, key, name)
+			return fmt.Errorf("%s both map to the same variable; rename one of them, or use -file", describePair(other, key))
 		case strings.ContainsAny(name, "=\x00"):
 			return fmt.Errorf("%s has a name with = or NUL, which is invalid for a variable; rename it, or use -file", key)
 		case !envCaseSensitive && name != strings.ToUpper(name) && isProtectedVariable(strings.ToUpper(name)):
@@ -264,7 +268,7 @@ func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 		}
 		name = strings.ToLower(name)
 		if other, taken := keyByName[name]; taken {
-			return fmt.Errorf("%s and %s hold the same setting, which .NET rejects; delete one of them", other, key)
+			return fmt.Errorf("%s hold the same setting, which .NET rejects; delete one of them", describePair(other, key))
 		}
 		if size += len(name); size > maxDocumentBytes {
 			return describeProblem(errDocumentTooLarge)
@@ -288,7 +292,7 @@ func (ls layers) render() (contents [][]byte, err error) {
 		return nil, err
 	}
 	if !d.filesOnly {
-		if err := validateEnv(o.env); err != nil {
+		if err := ls.validateEnv(o.env); err != nil {
 			return nil, err
 		}
 	}

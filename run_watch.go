@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -241,6 +242,23 @@ type settingsState struct {
 	current   layers   // what the child runs with
 	fallbacks []layers // earlier settings, oldest first; set only during probation
 	failures  []string // by layer, why the latest settings were rejected; nil if they were not
+
+	unaffectedSince map[int]uint64 // by layer; see programReport
+}
+
+// setLatest takes in the new settings of one layer.
+func (s *settingsState) setLatest(index int, l layer) {
+	before := slices.Clone(s.latest)
+	s.latest[index] = l
+	if s.unaffectedSince == nil {
+		s.unaffectedSince = map[int]uint64{}
+	}
+	isNewer := l.revision() > before[index].revision() // not so on a server that has been replaced
+	if isNewer && s.latest.sameOutput(before) {
+		s.unaffectedSince[index] = cmp.Or(s.unaffectedSince[index], before[index].revision())
+	} else {
+		delete(s.unaffectedSince, index)
+	}
 }
 
 const maxFallbacks = 10 // a child whose settings change constantly never leaves probation
@@ -288,6 +306,7 @@ func (s *settingsState) reports(status programReport) (reports []programReport) 
 	for i := range s.latest {
 		report := status
 		report.Revision, report.Seen = s.revisionOf(s.current, i), s.latest[i].revision()
+		report.UnaffectedSince = s.unaffectedSince[i]
 		if report.State == stateFailed {
 			report.Revision = s.revisionOf(s.lastGood(), i)
 			if s.failures != nil {

@@ -4,15 +4,13 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
-
-	"filippo.io/age/armor"
+	"time"
 )
 
 // getRecipients responds with the recipients of a namespace, which need not exist.
@@ -51,38 +49,95 @@ func (s *server) listSecrets(c *request) error {
 		return err
 	}
 	return s.sendList(c, 'e', 1000, 10000, func(v *view, p *page) {
-		ownerOf := c.keyOwners(v)
 		if rules := s.directory(v).rules; len(rules.all) == 1 && rules.always != nil {
 			p.extras.addNote(codeAlwaysUnprotected, []string{alwaysRecipient}, fmt.Sprintf(`any writer of %s can change `+
 				`the sharing rule for * until another rule exists; add one with "confman share -always PATTERN NAME"`, namesNamespace))
 		}
-		fromNS, fromKey, _ := strings.Cut(p.from, "/")
+		unmatched := v.unmatchedPatterns(selected, c.caller)
+		p.extras.addNote(codeNoMatch, unmatched, "no readable namespace matches "+joinKeys(unmatched)+"; check the spelling")
+
+		budget := min(maxSecretsPageTime, time.Duration(s.cfg.Cluster.MaxStaleness)*time.Millisecond/4)
+		list := secretsPage{page: p, s: s, v: v, ownerOf: c.keyOwners(v), deadline: time.Now().Add(budget)}
+		fromNS, _, _ := strings.Cut(p.from, "/")
 		for n := range v.namespaces("", fromNS) {
-			if !selected.match(n.Path) || !c.caller.can(reader, n.Path) {
-				continue
-			}
-			if n.Path != fromNS {
-				fromKey = ""
-				p.extras.Plaintext = append(p.extras.Plaintext, v.plaintextSecrets(n.Path, s.endedSecrets.revisions(v, n.Path))...)
-			}
-			intended := sync.OnceValue(func() audience { return s.recipientsOf(v, n.Path).audience(n.Path, ownerOf) })
-			for r := range v.entries(n.Path, "", fromKey) {
-				if !bytes.Contains(r.json, []byte(armor.Header)) || !isEncrypted(r.entry().Value) {
-					continue
-				}
-				l := readLabel(r.entry().Value)
-				l.mustRotate = l.mustRotate || v.wasExposed(n.Path, r, l, intended().wanted)
-				item := secretStatus{Namespace: n.Path, Key: r.name(), Revision: r.rev}
-				item.Access, item.Findings = intended().check(l)
-				if !l.setAt.IsZero() {
-					item.SetAt = new(formatTime(l.setAt.UnixNano()))
-				}
-				if !p.add(n.Path+"/"+r.name(), marshalInTx(item)) {
-					return
-				}
+			if selected.match(n.Path) && c.caller.can(reader, n.Path) && !list.addNamespace(n.Path) {
+				return
 			}
 		}
 	})
+}
+
+// unmatchedPatterns returns the patterns, other than *, that match no namespace which k can read.
+func (v *view) unmatchedPatterns(all patterns, k caller) []string {
+	unmatched := withoutStrings(all, []string{"*"})
+	for n := range v.namespaces("", "") {
+		if len(unmatched) == 0 {
+			break
+		}
+		if k.can(reader, n.Path) {
+			unmatched = slices.DeleteFunc(unmatched, func(pattern string) bool { return matchWildcard(pattern, n.Path) })
+		}
+	}
+	return unmatched
+}
+
+// maxSecretsPageTime ends a page of secrets early. A node's first listing reads their whole history,
+// and in one page that could exceed MaxStaleness or a client's timeout.
+const maxSecretsPageTime = time.Second
+
+// A secretsPage is a response of listSecrets that is being filled.
+type secretsPage struct {
+	*page
+	s        *server
+	v        *view
+	ownerOf  ownerLookup
+	deadline time.Time
+	examined int // entries
+}
+
+// addNamespace adds the secrets of ns, and notes its plaintext passwords. It reports whether the page
+// has room for more.
+func (p *secretsPage) addNamespace(ns string) bool {
+	fromKey, isResumed := strings.CutPrefix(p.from, ns+"/")
+	isListed := map[string]bool{}
+	if !isResumed {
+		fromKey = ""
+		for _, item := range p.v.plaintextSecrets(ns, p.s.endedSecrets.revisions(p.v, ns)) {
+			p.extras.Plaintext = append(p.extras.Plaintext, item)
+			isListed[item.Key] = true
+		}
+	}
+	intended := sync.OnceValue(func() audience { return p.s.recipientsOf(p.v, ns).audience(ns, p.ownerOf) })
+	holdsSettings := ns != namesNamespace && p.v.entry(ns, rulesKey) == nil // a rule for a password is not one
+	var passwords []string
+	for r := range p.v.entries(ns, "", fromKey) {
+		switch {
+		case p.examined > 0 && time.Now().After(p.deadline):
+			p.endBefore(ns + "/" + r.name())
+		case r.isSecret():
+			p.add(ns+"/"+r.name(), marshalInTx(p.statusOf(r, intended())))
+		case holdsSettings && !isListed[r.name()] && p.s.passwords.isPassword(r):
+			passwords = append(passwords, r.name())
+		}
+		if p.next != "" {
+			break
+		}
+		p.examined++
+	}
+	p.extras.addNote(codePlaintextPassword, passwords, fmt.Sprintf(
+		`%s has plaintext that looks like a password: %s; store a new value with "confman set %[1]s -secret KEY"`, ns, joinFirst(passwords, 20)))
+	return p.next == ""
+}
+
+func (p *secretsPage) statusOf(r *record, intended audience) secretStatus {
+	l := readLabel(r.entry().Value)
+	l.mustRotate = l.mustRotate || p.s.exposures.wasExposed(p.v, intended.ns, r, l, intended.wanted)
+	item := secretStatus{Namespace: intended.ns, Key: r.name(), Revision: r.rev}
+	item.Access, item.Findings = intended.check(l)
+	if !l.setAt.IsZero() {
+		item.SetAt = new(formatTime(l.setAt.UnixNano()))
+	}
+	return item
 }
 
 // maxNameEvents limits the search for former names.

@@ -9,13 +9,11 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
 	"sync"
-	"time"
 )
 
 // variableNames returns the variable name of a key, and those of its spellings for .NET.
@@ -94,9 +92,13 @@ func (s *server) checkStaysEncrypted(p *pendingWrite) error {
 		if len(found) == 0 {
 			return nil
 		}
-		return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: fmt.Sprintf(
-			"nothing was changed, because KeepSecretsEncrypted refuses plaintext for a secret: %s; "+
-				"encrypt the value with -secret or ?seal, or delete the secret first", truncate(describeSecretKeys(found), 500))}
+		refusal := fmt.Sprintf(`KeepSecretsEncrypted refuses plaintext for a secret: %s; `+
+			`encrypt the value with -secret or ?seal, or copy it with "confman copy"`, truncate(describeSecretKeys(found), 500))
+		if p.isDryRun() && p.isTransfer {
+			p.notes.addNote(codePlaintextRefused, slices.Sorted(maps.Keys(found)), refusal)
+			return nil
+		}
+		return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: "nothing was changed, because " + refusal}
 	}
 	if s.store.view(check) == nil {
 		return nil
@@ -272,27 +274,27 @@ func (v *view) descendsFrom(r *record, rev uint64) bool {
 	return ev.NewValue != nil && !isEncrypted(*ev.NewValue) && r.history.seq+ev.Version == e.history.seq+r.version
 }
 
-// wasExposed reports whether the secret in r has been restored from before its value was exposed,
-// so that its own label l cannot tell: another ciphertext of the value had a recipient who is not
-// wanted or a mark for rotation, or plaintext has taken its place meanwhile.
-func (v *view) wasExposed(ns string, r *record, l label, wanted []string) bool {
-	const maxEvents, maxSkew = 1000, time.Hour // a label has the time of its author's clock
-	if r.history.seq < 2 || l.setAt.IsZero() {
+// passwordCache remembers which plaintext values look like passwords, because the test is slow. The
+// zero value is ready to use.
+type passwordCache struct {
+	verdicts sync.Map // of passwordVerdict, by the key of the record
+}
+
+type passwordVerdict struct {
+	revision   uint64
+	isPassword bool
+}
+
+// isPassword reports whether "confman set" would offer to encrypt the value in r. It skips large ones.
+func (x *passwordCache) isPassword(r *record) bool {
+	if len(r.json) > maxPreviewScan || r.name() == recipientsKey {
 		return false
 	}
-	wasPlaintext, count := false, 0
-	for e := range v.walkKeyBackward(ns, r.name(), revisionEnd(r.rev-1), nil) {
-		ev := e.event()
-		if at, _ := time.Parse(time.RFC3339, ev.Timestamp); count == maxEvents || at.Before(l.setAt.Add(-maxSkew)) {
-			break
-		}
-		count++
-		if (change{Value: ev.NewValue}).isPlaintext() {
-			wasPlaintext = true
-		} else if other := readLabel(*cmp.Or(ev.NewValue, new(""))); other.claimsSameValue(l) &&
-			(wasPlaintext || other.mustRotate || len(other.outside(wanted)) > 0) {
-			return true
-		}
+	cached, _ := x.verdicts.Load(string(r.key))
+	verdict, _ := cached.(passwordVerdict)
+	if verdict.revision != r.rev {
+		verdict = passwordVerdict{r.rev, looksLikePassword(r.name(), r.entry().Value)}
+		x.verdicts.Store(string(r.key), verdict)
 	}
-	return false
+	return verdict.isPassword
 }

@@ -13,7 +13,7 @@ import (
 // TestKeepSecretsEncrypted checks that no route stores plaintext for a variable that is a secret.
 func TestKeepSecretsEncrypted(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(doc map[string]any) { doc["KeepSecretsEncrypted"] = true })
+	c := startCluster(t, 3, keepSecretsEncrypted(true))
 	_, followers := c.roles()
 	n := followers[0]
 	s := newShell(t, adminKey, n)

@@ -296,12 +296,13 @@ async function previewBatch(ns, planned) {
   request.headers = etag ? {'If-Match': etag} : {'If-None-Match': '*'}
 
   const isCopy = query.from && query.from.split('@')[0] !== ns
-  const forCLI = isCopy ? await rowsNeedingEncryption(ns, body.items) : []
+  const forCLI = isCopy ? await rowsNeedingEncryption(ns, body) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
   const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI]))
   const lastRule = findNote(body, 'last-rule-removed')
-  const aboutAccess = ['access-gained', 'access-lost', 'unlabelled'].map(code => findNote(body, code))
-  const moot = [lastRule, ...isCopy ? aboutAccess : []] // a copy leaves secrets to the CLI
+  const aboutSecrets = ['access-gained', 'access-lost', 'unlabelled', 'plaintext-refused']
+    .map(code => findNote(body, code))
+  const moot = [lastRule, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
   const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
   const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
   const notes = [

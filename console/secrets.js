@@ -131,9 +131,11 @@ export const noRecipientsHelp = ns => callout('warning',
  * keys that have the variable name of one of its secrets. Even if the recipients are the same, an
  * unchanged ciphertext would stay labelled for its source.
  */
-export async function rowsNeedingEncryption(ns, rows) {
+export async function rowsNeedingEncryption(ns, dryRun) {
   const secrets = await secretVariables([ns])
-  return rows.filter(({key, from, to}) => isSealed(to?.value) || !from && secrets.has(variableName(key)))
+  const refused = new Set(findNote(dryRun, 'plaintext-refused')?.keys)
+  return dryRun.items.filter(({key, from, to}) =>
+    isSealed(to?.value) || !isSealed(from?.value) && refused.has(key) || !from && secrets.has(variableName(key)))
 }
 
 /** Returns the variable names of the secrets in some namespaces. */

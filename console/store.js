@@ -89,7 +89,8 @@ export async function loadLive(signal, isRelevant, load, interval) {
 
 /** Loads the rows of "confman secrets": any plaintext that takes the place of a secret, and the secrets. */
 export async function loadSecretReport(query, options) {
-  const {items, pages, notes = []} = await getList('/secrets', {limit: 10000, ...query}, options)
+  const {items, pages} = await getList('/secrets', {limit: 10000, ...query}, options)
+  const notes = [...new Set(pages.flatMap(page => page.notes ?? []))]
   return {items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes}
 }
 
