@@ -51,6 +51,7 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/config/{ns}?map", "1111 ++ +3 +3 ++", "/api/v1/config/NS?map", "", 200},
 	{"GET", "/api/v1/config/{ns}?format", "1111 ++ +3 +3 ++", "/api/v1/config/NS?format=yaml", "", 200},
 	{"GET", "/api/v1/config/{ns}?diff", "1111 ++ +3 +3 ++", "/api/v1/config/NS?diff=NS", "", 200},
+	{"GET", "/api/v1/variables", "1111 ++ +3 +3 ++", "/api/v1/variables?layers=NS", "", 200},
 	{"GET", "/api/v1/search", "1111 ++ ++ ++ ++", "/api/v1/search?find=access", "", 200},
 	{"GET", "/api/v1/namespaces?rules-for", "1111 ++ ++ ++ ++", "/api/v1/namespaces?rules-for=NS", "", 200},
 	{"GET", "/api/v1/namespaces", "1111 ++ ++ ++ ++", "/api/v1/namespaces", "", 200},

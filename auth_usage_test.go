@@ -118,6 +118,7 @@ func TestReaders(t *testing.T) {
 		{"key", "GET", "/api/v1/config/shop/k", nil, "shop"},
 		{"past", "GET", fmt.Sprintf("/api/v1/config/shop@%d?raw", rev), nil, "shop"},
 		{"diff", "GET", "/api/v1/config/other?diff=shop", nil, "other shop"},
+		{"variables", "GET", "/api/v1/variables?layers=shop,other", nil, "other shop"},
 		{"export", "GET", "/api/v1/config/shop?format=yaml", nil, "shop"},
 		{"audit", "GET", "/api/v1/audit", nil, "other shop"},
 		{"search", "GET", "/api/v1/search?find=keep", nil, "shop"},

@@ -293,8 +293,8 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 	if err != nil {
 		return err
 	}
-	variables := ls.env()
-	source := func(name string) reference { return c.refs[ls.last(name)] }
+	variables, merged := ls.env(), ls.byName()
+	source := func(name string) reference { return c.refs[merged[name].layer] }
 	if len(keys) > 0 {
 		name := keys[0]
 		if _, ok := variables[name]; !ok && name != "" { // it may be a key such as db/host

@@ -231,7 +231,11 @@ func (o *syncedObject) statusReports() []programReport {
 	case o.failures != nil || o.change.rejected != "":
 		status = o.status.worst(syncStatus{stateFailed, o.change.rejected})
 	}
-	return o.reports(programReport{State: status.state, Reason: status.reason})
+	report := programReport{State: status.state, Reason: status.reason}
+	if o.status.state == stateRunning { // its workloads run the data that it holds
+		report.Health = healthOK
+	}
+	return o.reports(report)
 }
 
 // A layerError is a fault in one layer that "confman run" would accept.

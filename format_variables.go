@@ -197,6 +197,28 @@ func (n naming) render(values map[string]typedValue, quote func(string) string, 
 	return []byte(text), err
 }
 
+// A layeredVariable is a variable that one or more layers supply.
+type layeredVariable struct {
+	value      string
+	layer      int   // the last one, which wins
+	overridden []int // the others, in order
+}
+
+// mergeByName merges the variables of layers.
+func mergeByName(layers []map[string]string) map[string]layeredVariable {
+	merged := map[string]layeredVariable{}
+	for i, variables := range layers {
+		for name, value := range variables {
+			v := layeredVariable{value: value, layer: i}
+			if earlier, ok := merged[name]; ok {
+				v.overridden = append(earlier.overridden, earlier.layer)
+			}
+			merged[name] = v
+		}
+	}
+	return merged
+}
+
 // isProtectedVariable reports whether overriding a variable by accident would break most programs.
 func isProtectedVariable(name string) bool {
 	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})

@@ -279,7 +279,12 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 
 // refParam parses the reference in a query parameter, and checks that the caller can read it.
 func (c *request) refParam(param string) (reference, error) {
-	ref, err := parseReference(c.query.Get(param))
+	return c.readableRef(c.query.Get(param))
+}
+
+// readableRef parses a reference whose values the response carries, and checks the caller's access.
+func (c *request) readableRef(text string) (reference, error) {
+	ref, err := parseReference(text)
 	if err != nil {
 		return ref, err
 	}

@@ -603,7 +603,7 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	}
 
 	p.visit("#/")
-	p.waitText("1 failed", "tbody")
+	p.waitText("Rollout failed", "tbody")
 	p.click("Details")
 	p.waitText("Restore the last good settings", "#failures")
 	p.waitText("need attention", "#attention")
@@ -611,7 +611,7 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	p.visit("#/" + to + "/server/port")
 	p.fill("Value", "81")
 	p.review()
-	p.waitText("Will restart", "#impact")
+	p.waitText("Used by", "#impact")
 	check("review after a failure")
 	p.closeDialog()
 	p.click("Discard")
@@ -645,6 +645,7 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 
 	p.visit("#/-/access")
 	check("API keys")
+	p.waitFor(`[...document.querySelectorAll('thead th')].every(e => getComputedStyle(e).overflowWrap === 'normal')`)
 	p.click("Revoke pay-server")
 	p.waitText(to, "#reads")
 	p.waitText("confman unshare", "#checklist")
@@ -920,6 +921,7 @@ func TestConsoleLayout(t *testing.T) {
 		}
 		for _, view := range []string{
 			"#/", "#/-/service/shop", "#/shop-production", "#/shop-production@5", "#/-/history/shop-production", "#/-/compare/shop-staging/shop-production",
+			"#/-/variables/shop-staging,shop-production", "#/-/history/shop-production@2",
 			"#/-/search/wide", "#/-/import/shop-production", "#/-/cluster", "#/-/access", "#/shop-production/" + long,
 		} {
 			p.visit(view)

@@ -53,12 +53,12 @@ func TestConsoleShowsRollout(t *testing.T) {
 
 	// A rollback is still visible in a tab that is opened afterwards.
 	n.put(t, ns, "LEVEL", "bad")
-	p.waitText("A change was rolled back", "#rollback")
+	p.waitText("to LEVEL was rolled back", "#rollback")
 	rollback := n.lastEvent(t, ns).Revision
 	p = b.openSignedIn(n, adminKey, "")
-	p.waitText("3 running Rolled back", ".activity")
+	p.waitText("3 healthy Up to date Earlier rollback", ".activity")
 	p.visit("#/" + ns)
-	p.waitText(fmt.Sprintf("A change was rolled back in @%d", rollback), "#rollback")
+	p.waitText(fmt.Sprintf("was rolled back in @%d", rollback), "#rollback")
 	p.waitText("failed: exit status 3", "#rollback")
 	p.visit("#/-/history/" + ns)
 	p.waitText("shop Rolled back sh@", fmt.Sprint("#change-", rollback))
@@ -74,7 +74,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 	p.waitText("Locked out", ".rollout")
 	p.visit("#/")
 	p.waitText("Locked out", ".activity")
-	p.waitGone("running")
+	p.waitGone("healthy")
 	p.visit("#/" + ns + "/OTHER")
 	p.fill("Value", "1")
 	p.review()

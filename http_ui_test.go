@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -562,7 +563,7 @@ func TestConsoleRollout(t *testing.T) {
 		t.Helper()
 		p.fill("Value", level)
 		p.review()
-		p.waitText("Will restart: sh@", "#impact")
+		p.waitText("Used by: sh@", "#impact")
 		p.waitText("Applies on next start: bash@", "#impact")
 		p.waitText("Roll back if it fails Keep this tab open", "#dialog")
 	}
@@ -596,7 +597,7 @@ func TestConsoleRollout(t *testing.T) {
 	bo.fill("Value", "red")
 	bo.review()
 	bo.waitText(blame, "#failed")
-	bo.waitText("Will restart", "#impact")
+	bo.waitText("Used by", "#impact")
 	bo.waitGone("Roll back if it fails")
 	bo.confirm()
 	bo.visit("#/-/cluster")
@@ -638,13 +639,13 @@ func TestConsoleRollingGroups(t *testing.T) {
 		p.waitText(want, "#dialog")
 	}
 
-	review("as-app", "2", "rolled back automatically if sh fails")
+	review("as-app", "2", "rolled back automatically")
 	p.waitGone("Roll back if it fails")
 	p.confirm()
 	p.waitText("2 of 2 instances updated", "#toast")
 	review("as-app", "bad", "rolled back automatically")
 	p.click("Save")
-	p.waitText("A change was rolled back in", "#rollback")
+	p.waitText("was rolled back in", "#rollback")
 	if e := n.lastEvent(t, "as-app"); e.Actor != "as-app" || n.get(t, "as-app", "LEVEL").Value != "2" {
 		t.Errorf("got %s, want a rollback to 2 by the leader", e.raw)
 	}
@@ -663,7 +664,7 @@ func TestConsoleRollingGroups(t *testing.T) {
 	n.patch(t, "as-reader", `{"LEVEL":"bad","OTHER":"1"}`)
 	failed := n.lastEvent(t, "as-reader").Revision
 	p.visit("#/")
-	p.waitText("Rollout failed in as-reader. The change was not rolled back.", "#failures")
+	p.waitText("Rollout failed in as-reader. was not rolled back.", "#failures")
 	p.click("Details")
 	p.waitText(fmt.Sprintf("Revision @%d of as-reader by ops@test changed LEVEL, OTHER.", failed), "#failures")
 	limited := b.openSignedIn(n, c.putAPIKey("limited", `{"role":"admin","namespaces":["common"]}`), "")
@@ -729,7 +730,7 @@ func TestConsoleLockedOut(t *testing.T) {
 	keepReporting(t, n, readerKey, ns, programReport{ID: "a", Name: "api@a", State: stateRunning})
 	p.waitFor(instances + `.then(({others}) => others.some(({id}) => id === 'a'))`)
 	review("3")
-	p.waitText("Will restart: api@a.", "#dialog")
+	p.waitText("Used by: api@a.", "#dialog")
 }
 
 // TestConsoleWatches sends the reports of two instances, to check the watch on each saved change.
@@ -1792,7 +1793,7 @@ func TestConsoleApplications(t *testing.T) {
 	p.click("Applications")
 	p.waitText("No applications are reporting")
 	newShell(t, adminKey, c.nodes[1]).startService(ns, "--", "sh", "-c", noteScript)
-	p.waitText("1 instance: 1 running", "#total")
+	p.waitText("1 healthy", "#total")
 
 	n.put(t, ns, "LEVEL", "bad")
 	p.waitText(fmt.Sprintf("@%d Changes since exit status 3", good), "tbody")
@@ -1977,7 +1978,6 @@ func TestConsoleSecrets(t *testing.T) {
 	// The namespace has no recipients yet. The input is kept, but not in browser storage.
 	const notStored = `!JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter')`
 	p.waitText("confman share -always vault")
-	p.waitText("is the public key that confman -keygen age prints")
 	p.waitFor(notStored)
 	recipients := s.newAgeKey("age.key")
 	n.patch(t, namesNamespace, `{"ana":"`+recipients+`","bo":"age1notarecipient"}`)
@@ -2692,4 +2692,45 @@ func TestConsolePasswordDetection(t *testing.T) {
 			t.Errorf("%s=%q: got %v from the web UI, want %v as in the CLI", c.Name, c.Value, results[i], want)
 		}
 	}
+}
+
+// TestConsoleFirstPaste imports a password into an empty server, with the command that the page shows.
+func TestConsoleFirstPaste(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	p := b.openSignedIn(n, adminKey, "")
+	p.allowErrors("409")
+	p.fill("Paste a .env file", "PORT=80\nDB_PASSWORD=hunter2")
+	p.click("Import settings")
+	p.waitFor(`$('review')?.disabled && $('import-status').querySelectorAll('pre').length === 1`)
+
+	s := newShell(t, adminKey, n)
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "age.key"))
+	copied := exec.Command("sh", "-c", p.evalString(`$('import-status').querySelector('pre').innerText`))
+	copied.Env = append(s.command().Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"))
+	if out, err := copied.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v: %s", copied, err, out)
+	}
+	p.waitText("2 new settings", "#import-status")
+	p.click("Review")
+	p.waitText("DB_PASSWORD", ".diff-list")
+	p.waitGone(recipientsKey)
+	p.confirm()
+	p.waitHash("#/shop-dev")
+	if !isEncrypted(n.get(t, "shop-dev", "DB_PASSWORD").Value) || s.mustRun("get", "shop-dev", "DB_PASSWORD") != "hunter2" {
+		t.Error("the password is not a secret that its author can decrypt")
+	}
+
+	// Another spelling of that secret has to be encrypted too.
+	p.visit("#/-/import/shop-dev")
+	p.fill("Settings to import", "db:\n  password: x")
+	p.waitFor(`!!document.querySelector('.secret-picker input:checked:disabled')`)
+	p.waitText("1 new setting", "#import-status")
+
+	// Recipients that the file supplies are always reviewed.
+	p.visit("#/-/import/wiki")
+	p.fill("Settings to import", "DB_PASSWORD=hunter3\nAGE_RECIPIENTS="+newIdentity(t).Recipient().String())
+	p.waitText("2 new settings", "#import-status")
+	p.click("Review")
+	p.waitText(recipientsKey, ".diff-list")
 }

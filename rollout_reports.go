@@ -77,6 +77,9 @@ func parseProgramReport(header string) (r programReport, err error) {
 		return r, errBadRequest.quotef("Confman-Running: %s", describeJSONError(err, []byte(header)))
 	}
 
+	if !slices.Contains([]instanceHealth{healthTrying, healthOK, healthFailing}, r.Health) {
+		r.Health = ""
+	}
 	r.Since = r.Since.UTC()
 	if r.Until != nil {
 		r.Until = new(r.Until.UTC())

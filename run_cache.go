@@ -253,14 +253,22 @@ func (l layer) revision() uint64 { return namespaceVersion{etag: l.ETag}.lastCha
 // env merges the layers into one set of environment variables.
 func (ls layers) env() map[string]string {
 	env := map[string]string{}
-	for _, l := range ls {
-		if l.decrypted != nil {
-			maps.Copy(env, l.decrypted)
-		} else {
-			maps.Copy(env, l.supplied())
-		}
+	for name, v := range ls.byName() {
+		env[name] = v.value
 	}
 	return env
+}
+
+// byName is env with the layers of each variable.
+func (ls layers) byName() map[string]layeredVariable {
+	supplied := make([]map[string]string, len(ls))
+	for i, l := range ls {
+		supplied[i] = l.decrypted
+		if l.decrypted == nil {
+			supplied[i] = l.supplied()
+		}
+	}
+	return mergeByName(supplied)
 }
 
 // collision returns an error if env lacks a variable because several keys of a layer map to it.

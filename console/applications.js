@@ -2,11 +2,12 @@
 
 import {noAccess, namespaceHeader, rollbackLine} from './tables.js'
 import {failureDetails, pollFailures} from './failures.js'
-import {changeLines, conclusionOf, describeLockOut, describeProgress, isStopped, memberTones, progressBar,
-  stateBadge, toneOf} from './verdict.js'
+import {statusBadges} from './status.js'
+import {changeLines, conclusionOf, describeFailing, describeLockOut, describeProgress, isStopped, memberTones,
+  progressBar, toneOf} from './verdict.js'
 import {loadInstances, isMemberOf, withDistinctNames} from './programs.js'
 import {ignoreOutage} from './store.js'
-import {badge, callout, codeBlock, emptyState, recordCell, recordTable, revisionLink} from './components.js'
+import {badge, callout, codeBlock, emptyState, linkButton, recordCell, recordTable, changeLink} from './components.js'
 import {on, canRead, viewHref} from './state.js'
 import {ago, clockTime, count, mono, runCommand} from './format.js'
 import {h, patch, renderList, sleep} from './dom.js'
@@ -23,23 +24,24 @@ const urgency = program => Object.keys(states).indexOf(program.state)
 const byName = (a, b) => a.name.localeCompare(b.name, 'en', {numeric: true})
 
 /** Renders an instance. stage is its state in a rollout, if the leader has told it. */
-function instanceRow(ns, {name, actor, state, stage, since, until, revision, reason}) {
+function instanceRow(ns, {name, actor, state, health, stage, since, until, revision, reason}) {
   const [label, tone] = stage ? [stage, memberTones[stage]] : states[state] ?? [state]
   const changes = state === 'failed' && revision > 0 &&
     h('p.hint', h('a', {href: viewHref('compare', `${ns}@${revision}`, ns)}, 'Changes since'))
   return h('tr',
     h('th', {scope: 'row'}, mono(name), !stage && h('p.hint', 'reported by ' + actor)),
     recordCell('State', h('div.row', badge(label, tone),
-      h('span.hint', state === 'waiting' && until && !stage ? 'until ' + clockTime(new Date(until)) : ago(since)))),
-    recordCell('Revision', revision ? revisionLink(ns, revision) : h('span.muted', 'none'), changes),
+      h('span.hint', state === 'waiting' && until && !stage ? 'until ' + clockTime(new Date(until)) : ago(since))),
+      label === 'failed' && health === 'ok' && h('p.hint', 'healthy with its previous settings')),
+    recordCell('Revision', revision ? changeLink(ns, revision) : h('span.muted', 'none'), changes),
     recordCell('Reason', reason ? h('p', reason) : h('span.muted', '–')))
 }
 
 /** Creates a table of instances, whose rows keep their elements for as long as they do not change. */
 function instanceTable(ns, label) {
   const rows = h('tbody'), element = recordTable(label, ['Instance', 'State', 'Revision', 'Reason'], rows)
-  const signatureOf = ({id, name, actor, state, stage, since, until, revision, reason}) =>
-    JSON.stringify([id, name, actor, state, stage, since, until, revision, reason])
+  const signatureOf = ({id, name, actor, state, health, stage, since, until, revision, reason}) =>
+    JSON.stringify([id, name, actor, state, health, stage, since, until, revision, reason])
   return {
     element,
     show(programs) {
@@ -50,14 +52,18 @@ function instanceTable(ns, label) {
 }
 
 /** Renders where the rollout of a group stands. @param {import('./verdict.js').Verdict} group */
-function groupSummary(group) {
-  const {state, actor, command, layers} = group
+function groupSummary(group, known) {
+  const {state, actor, command, layers, allLayers, failing} = group, isLockedOut = state === 'locked-out'
   const conclusion = isStopped(group) ? conclusionOf(group)
-    : state === 'locked-out' ? describeLockOut(group) + ' Restart them with a valid one.'
-    : describeProgress(group) + '.'
+    : isLockedOut ? describeLockOut(group) + ' Restart them with a valid one.'
+    : state === 'complete' && failing ? 'No change is rolling out.' : describeProgress(group) + '.'
+  const badges = statusBadges(isLockedOut ? {lockedOut: [group]} : {groups: [group], known})
+  const layerNames = allLayers ?? layers.map(({namespace}) => namespace)
   return [
-    h('div.row', h('h2.mono', command), stateBadge(state), h('span.grow'),
-      h('span.hint', `API key ${actor} · ${layers.map(({namespace}) => namespace).join(', ')}`)),
+    h('div.row', h('h2.mono', command), h('span.status', badges), h('span.grow'),
+      h('span.hint', `API key ${actor} · ${layerNames.join(', ')}`),
+      allLayers && linkButton('Variables', viewHref('variables', allLayers.join()), {kind: 'small'})),
+    failing > 0 && !isLockedOut && h('p.conclusion.danger', describeFailing(group)),
     h('p.conclusion', {class: toneOf(state)}, conclusion),
     isStopped(group) ? failureDetails(group) : changeLines(group),
     progressBar(group),
@@ -70,9 +76,9 @@ function groupCard(ns, {actor, command}) {
   table.element.classList.remove('card')
   return {
     element: h('section.card.rollout', summary, table.element),
-    show(group, programs) {
+    show(group, programs, known) {
       const stages = new Map(group.members?.map(({id, state}) => [id, state]))
-      patch(summary, groupSummary(group))
+      patch(summary, groupSummary(group, known))
       table.show(programs.filter(program => isMemberOf(program)(group))
         .map(program => ({...program, stage: stages.get(program.id)})).sort(byName))
     },
@@ -83,13 +89,13 @@ function groupCard(ns, {actor, command}) {
 export async function applicationsView(route, signal) {
   const {ns} = route
   if (!canRead(ns)) return noAccess(ns)
-  const warning = h('div', {role: 'alert'}), total = h('p.muted', {id: 'total', role: 'status'})
+  const warning = h('div', {role: 'alert'}), total = h('p.muted.row', {id: 'total', role: 'status'})
   const cards = new Map(), rollouts = h('div.stack', {id: 'rollouts'}), others = instanceTable(ns, 'Applications')
   const empty = h('div.card', emptyState('grid', 'No applications are reporting',
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
     codeBlock(runCommand(ns))))
-  let instances = {items: [], groups: [], lockedOut: []}
+  let instances = {items: [], groups: [], lockedOut: [], known: true}
 
   async function load() {
     const next = await loadInstances(ns), {groups, lockedOut} = instances
@@ -108,17 +114,17 @@ export async function applicationsView(route, signal) {
     const programs = withDistinctNames(instances.items), idOf = ({actor, idPrefix}) => `${idPrefix} ${actor}`
     for (const group of groups) {
       if (!cards.has(idOf(group))) cards.set(idOf(group), groupCard(ns, group))
-      cards.get(idOf(group)).show(group, programs)
+      cards.get(idOf(group)).show(group, programs, instances.known)
     }
     renderList(rollouts, groups, idOf, group => cards.get(idOf(group)).element)
 
     const rest = programs.filter(program => !groups.some(isMemberOf(program)))
       .sort((a, b) => urgency(a) - urgency(b) || byName(a, b))
-    const tallies = [...Map.groupBy(rest, ({state}) => states[state]?.[0] ?? state)]
-      .map(([label, {length}]) => `${length} ${label}`)
     others.show(rest)
-    patch(total, rest.length > 0 &&
-      `${count(rest.length, groups.length ? 'other instance' : 'instance')}: ${tallies.join(', ')}`)
+    patch(total, rest.length > 0 && [
+      count(rest.length, groups.length ? 'other instance' : 'instance'),
+      h('span.status', statusBadges({others: rest, known: instances.known})),
+    ])
     empty.hidden = groups.length + rest.length > 0
   }
 
@@ -128,6 +134,8 @@ export async function applicationsView(route, signal) {
       if (document.hidden) continue
       await load().catch(error => {
         ignoreOutage(error)
+        instances.known = false
+        draw()
         patch(warning, callout('warning', `This list may be out of date: ${error.detail}.`))
       })
     }
@@ -138,7 +146,7 @@ export async function applicationsView(route, signal) {
   return {
     title: 'Applications of ' + ns,
     content: [
-      h('div', namespaceHeader(route)), warning, rollbackLine(ns, signal), rollouts, total, others.element, empty,
+      h('div', namespaceHeader(route)), warning, rollouts, total, others.element, empty, rollbackLine(ns, signal),
     ],
   }
 }

@@ -1,4 +1,4 @@
-import {href} from './state.js'
+import {href, viewHref} from './state.js'
 import {isProduction, isSpelledIn} from './services.js'
 import {count} from './format.js'
 import {$, h, fill, query, renderList} from './dom.js'
@@ -61,6 +61,10 @@ export const emptyState = (name, title, ...content) =>
 
 export const revisionLink = (ns, revision, key) =>
   h('a.revision', {href: href(`${ns}@${revision}`, key), title: 'View as of this revision'}, '@' + revision)
+
+/** Links to the change that a revision made, in the history. */
+export const changeLink = (ns, revision) =>
+  h('a.revision', {href: viewHref('history', `${ns}@${revision}`), title: 'View this change'}, '@' + revision)
 
 /**
  * Renders the top of a page. crumbs are [label, href] pairs.

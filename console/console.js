@@ -14,6 +14,7 @@
 //   setting.js       the side panel of one setting
 //   history.js       the audit log
 //   applications.js  the applications of a namespace
+//   variables.js     the merged variables of some layers
 //   sharing.js       sharing rules, recipients, readers, and secrets that need attention
 //   compare.js       comparing namespaces and revisions
 //   search.js        search across namespaces
@@ -32,8 +33,10 @@
 //   actions.js       create, rename, copy, delete, undo, restore and redact
 //   drafts.js        unsaved edits and conflicts
 //   review.js        reviewing and sending a write
+//   impact.js        the part of a review about running applications
 //   progress.js      following the rollout of a saved change, and rolling it back
 //   failures.js      polling all rollouts, and rendering those that have stopped
+//   status.js        the health of instances and the state of their rollout
 //   verdict.js       the leader's verdict on a group, in words and as a progress bar
 //   programs.js      the instances that a change affects
 //   rollout.js       tallying the instances that the leader does not judge, shared with the CLI
@@ -72,6 +75,7 @@ import {$, fill, lazy} from './dom.js'
 const {settingView} = lazy('./setting.js')
 const {historyView} = lazy('./history.js')
 const {applicationsView} = lazy('./applications.js')
+const {variablesView} = lazy('./variables.js')
 const {sharingView, secretsView} = lazy('./sharing.js')
 const {compareView} = lazy('./compare.js')
 const {searchView} = lazy('./search.js')
@@ -81,7 +85,7 @@ const {importView} = lazy('./import.js')
 Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
   compare: compareView, search: searchView, cluster: clusterView, access: accessView, import: importView,
-  applications: applicationsView, sharing: sharingView, secrets: secretsView,
+  applications: applicationsView, variables: variablesView, sharing: sharingView, secrets: secretsView,
 })
 
 const isSignedIn = () => !!state.me.role && !$('signin')
@@ -127,7 +131,9 @@ async function start() {
 /** Loads all remaining modules now, so that the web UI keeps working if the node goes down. */
 function finishLoading() {
   poll()
-  const modules = ['setting', 'history', 'applications', 'sharing', 'compare', 'search', 'import', 'promote', 'help']
+  const modules = [
+    'setting', 'history', 'applications', 'variables', 'sharing', 'compare', 'search', 'import', 'promote', 'help',
+  ]
   for (const name of modules) import(`./${name}.js`)
 }
 

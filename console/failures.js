@@ -49,14 +49,17 @@ const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).lengt
 
 /**
  * Polls the rollouts and the instances of all namespaces. Every node is asked, so this can be slow.
- * Only the home page needs the instances that have not failed.
+ * Only the home page and a service's page need the instances that have not failed.
  */
 export const pollFailures = coalesce(async () => {
-  const query = {state: state.route.view !== 'home' && 'failed', limit: 10000, stale: true}
+  const query = {state: !['home', 'service'].includes(state.route.view) && 'failed', limit: 10000, stale: true}
   const [rollouts, response] = await Promise.all([
     loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),
   ])
-  if (!response || !rollouts?.known) return
+  if (!response || !rollouts?.known) {
+    state.rollouts.known = false
+    return emit('failures')
+  }
   const reports = outside(rollouts.lockedOut, response.body.items), groups = rollouts.items
   const all = [
     ...groups.filter(isStopped),

@@ -10,10 +10,11 @@ import {loadNames, settingName} from './secrets.js'
 import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
 import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
 import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
-import {state, on, canRead, canWrite, href, refOf} from './state.js'
-import {isProduction, isReencryption, sharingRuleOf, namesNamespace, rollbackComment} from './services.js'
+import {state, on, canRead, canWrite, href, viewHref, refOf} from './state.js'
+import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
+  rollbackComment} from './services.js'
 import {ago, count, linkify, number} from './format.js'
-import {h, fill, renderList} from './dom.js'
+import {h, fill, query, renderList} from './dom.js'
 
 const pageSize = 60 // revisions
 const maxInline = 4 // a revision with more settings collapses to one line
@@ -224,7 +225,14 @@ export async function historyView(route, signal) {
     change.revision, change.undoneIn, !!revertOf(change), redactions,
     change.events.map(event => [event.redacted, event.oldType]),
   ]
-  const item = change => changeItem(change, revertOf(change), !ns, nameOf)
+  const item = change => {
+    const element = changeItem(change, revertOf(change), !ns, nameOf)
+    if (String(change.revision) === route.when) { // a link has led to this change
+      element.ariaCurrent = 'true'
+      query('.expander', element)?.click()
+    }
+    return element
+  }
   const draw = () => renderList(list, rows, row => JSON.stringify(row.changes.map(signatureOf)),
     row => row.changes.length > 1 ? foldItem(row, item, nameOf, openFolds) : item(row.changes[0]))
 
@@ -268,9 +276,11 @@ export async function historyView(route, signal) {
   const toolbar = h('div.toolbar.history-filters', filterControls(route, filters, reload), h('span.grow'),
     button('Download', async () => download(ns, queryOf(route, filters)),
       {'aria-label': 'Download as JSON lines', title: 'All matching changes with their values, as JSON lines'}))
+  const cutoff = route.when && h('p.muted', `Changes up to @${route.when}. `,
+    h('a', {href: viewHref('history', ns)}, 'Show the whole history'))
   return {
     title: ['History', ref].filter(Boolean).join(' of '),
-    content: [header, travel?.element, toolbar, h('div.card', list, empty, older)],
+    content: [header, travel?.element, cutoff, toolbar, h('div.card', list, empty, older)],
   }
 }
 
@@ -330,6 +340,8 @@ function changeItem(change, revert, showsNamespace, nameOf) {
 
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
   const isRollback = comment.startsWith(rollbackComment) // to undo it would store the bad values again
+  const isOverride = comment.endsWith(overrideComment)
+  const reason = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
   const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canWrite(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
@@ -338,9 +350,10 @@ function changeItem(change, revert, showsNamespace, nameOf) {
     link,
     h('div.change-body',
       h('p.change-summary', h('b', actor), isRollback && stateBadge('rolled-back'),
+        isOverride && badge('Rollout skipped', 'warning'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
-        comment && h('span', linkify(isRollback ? comment.slice(rollbackComment.length) : comment)),
+        reason && h('span', linkify(reason)),
         h('span.muted', ago(timestamp))),
       expand, details, revert && revertNotice(revert, change)),
     undoneIn ? badge(['Undone in ', revisionLink(namespace, undoneIn)])

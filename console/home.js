@@ -1,12 +1,11 @@
 // The list of services.
 
 import {followLink} from './tables.js'
-import {pollFailures, lastRollbackIn, namespacesOf} from './failures.js'
-import {stateBadge} from './verdict.js'
-import {layerOf, restarts} from './programs.js'
+import {pollFailures} from './failures.js'
+import {statusLink} from './status.js'
 import {watchSecrets, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
-import {button, linkButton, badge, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
+import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
 import {state, on, isAdmin, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
@@ -54,32 +53,15 @@ export async function homeView(route, signal) {
   return {title: '', content: [header, body]}
 }
 
-/** Returns how many instances of a namespace are running and have failed, and the states of its rollouts. */
-function activityIn(ns) {
-  const instances = state.instances.get(ns) ?? [], failed = instances.filter(({state}) => state === 'failed').length
-  const concerns = group => group.state !== 'complete' && namespacesOf(group).includes(ns)
-  const states = new Set(state.rollouts.items.filter(concerns).map(({state}) => state))
-  if (state.rollouts.lockedOut.some(group => layerOf(group, ns))) states.add('locked-out')
-  if (lastRollbackIn(ns)) states.add('rolled-back')
-  return {running: instances.filter(restarts).length - failed, failed, states: [...states]}
-}
-
-const signatureOf = service => JSON.stringify([service, service.members.map(({path}) => activityIn(path))])
+const signatureOf = service => JSON.stringify([service, service.members.map(({path}) => statusLink(path)?.ariaLabel)])
 
 function chip(namespace) {
   const {path, environment} = namespace, keys = settingCount(namespace), size = count(keys, 'setting')
   const link = h('a.chip', {href: href(path), class: isProduction(path) && 'production'},
     environment ? [environment, ' ', h('span.tally', number(keys))] : size)
   link.ariaLabel = `${path} ${size}`
-  const {running, failed, states} = activityIn(path)
-  const marks = [
-    running > 0 && h('span.running', h('i.dot.success'), `${number(running)} running`),
-    failed > 0 && badge(`${number(failed)} failed`, 'danger'), ...states.map(stateBadge),
-  ].filter(Boolean)
-  if (!marks.length) return link
-  const label = `${marks.map(({textContent}) => textContent).join(' ')} in ${path}`
-  return h('span.activity', link,
-    h('a', {href: viewHref('applications', path), 'aria-label': label}, marks.map(mark => [' ', mark])))
+  const status = statusLink(path)
+  return status ? h('span.activity', link, status) : link
 }
 
 const row = (name, link, description, members) => h('tr', {onclick: followLink},

@@ -7,10 +7,10 @@ import {secretSummary, secretVariables, lacksRecipients, noRecipientsHelp, notes
 import {quiet, configPath, send, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
-import {state, drafts, setDraft, href, go} from './state.js'
+import {state, on, drafts, setDraft, href, go} from './state.js'
 import {isSealed, isEmptySecret, readLabel, typeOf, siblingsOf, recipientsKey, variableName} from './services.js'
 import {count} from './format.js'
-import {h, fill, sleep} from './dom.js'
+import {h, fill, patch, sleep, coalesce} from './dom.js'
 
 const maxFileSize = 16 << 20 // twice the most that a node accepts, for UTF-16
 
@@ -137,6 +137,7 @@ function secretPicker(choices, onChange) {
 export async function importView({ns}, signal) {
   const draft = drafts.get(ns + '/') ?? {}, choices = new Map(Object.entries(draft.secrets ?? {})), input = {}
   let isFormatChosen = !!draft.format, turn = 0
+  const review = button('Review', null, {kind: 'primary', type: 'submit', id: 'review'}) // disabled without recipients
   const target = namespaceInput(draft.target ?? ns), status = h('div.stack', {id: 'import-status', role: 'status'})
   const format = h('select', {onchange() { isFormatChosen = true; preview() }},
     Object.entries(formats).map(([value, {label}]) => h('option', {value}, label)))
@@ -179,7 +180,10 @@ export async function importView({ns}, signal) {
 
   function showError(error) {
     if (error.status === undefined) throw error
-    fill(status, lacksRecipients(error) ? noRecipientsHelp(target.value.trim())
+    review.disabled = lacksRecipients(error)
+    const hint = h('p.hint', 'Review is enabled once that is done. ',
+      'A password that you deselect instead is stored in plaintext, and stays in the history.')
+    patch(status, lacksRecipients(error) ? [noRecipientsHelp(target.value.trim()), hint]
       : callout('danger', error.detail.split('\n').map(line => h('p', line))))
   }
 
@@ -195,8 +199,8 @@ export async function importView({ns}, signal) {
   }
 
   /**
-   * Does a dry run, after finding out which settings are secrets. It returns the result and the
-   * request, or null if the input has changed in the meantime.
+   * Does a dry run, after finding out which settings are secrets. It returns the result, the request
+   * and a mapRow for its review, or null if the input has changed in the meantime.
    */
   async function dryRun() {
     const to = target.value.trim(), mine = turn
@@ -208,7 +212,10 @@ export async function importView({ns}, signal) {
     if (mine !== turn) return null
     secrets.show(candidates)
     const sent = request(secrets.keys)
-    return {sent, result: secrets.keys.length ? await run(sent) : plain}
+    // Along with secrets, the server stores the recipients that follow from the sharing rules.
+    const suppliesRecipients = plain.items.some(({key}) => key === recipientsKey)
+    const mapRow = row => row.key === recipientsKey && !suppliesRecipients ? null : secrets.mapRow(row)
+    return {sent, mapRow, result: secrets.keys.length ? await run(sent) : plain}
   }
 
   async function preview() {
@@ -217,13 +224,17 @@ export async function importView({ns}, signal) {
     documentField.hidden = !['yaml', 'properties'].includes(format.value)
     if (!text.value) secrets.show(new Map())
     saveDraft(true)
-    if (!text.value.trim() || !target.checkValidity()) return fill(status)
+    if (!text.value.trim() || !target.checkValidity()) {
+      review.disabled = false
+      return fill(status)
+    }
     await sleep(300) // debounce
     try {
       if (!isCurrent()) return
-      const {result} = await dryRun() ?? {}
+      const {result, mapRow} = await dryRun() ?? {}
       if (!isCurrent()) return
-      const {items} = result, notes = notesOf(result)
+      const items = result.items.filter(mapRow), notes = notesOf(result)
+      review.disabled = false
       saveDraft(secrets.keys.length > 0 || keepsSecrets(result) || items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
       const summary = [
@@ -241,10 +252,10 @@ export async function importView({ns}, signal) {
     turn++
     const to = target.value.trim()
     try {
-      const {sent} = await dryRun() ?? {}
+      const {sent, mapRow} = await dryRun() ?? {}
       if (!sent) return
       await reviewBatch(to, {
-        title: ['Import into ', h('span.mono', to)], input, request: sent, mapRow: secrets.mapRow,
+        title: ['Import into ', h('span.mono', to)], input, request: sent, mapRow,
         onCommit: () => setDraft(ns, '', null),
         onSaved: () => go(href(to)),
       })
@@ -266,8 +277,11 @@ export async function importView({ns}, signal) {
       h('div.columns', field('Namespace', target, validateNamespace), field('File', file), field('Format', format),
         documentField),
       field('Settings to import', text), secrets.element, status,
-      h('div.row', button('Review', null, {kind: 'primary', type: 'submit', id: 'review'}), button('Discard', cancel))),
+      h('div.row', review, button('Discard', cancel))),
   ]
+  // The status is polled, which covers a user who cannot read the sharing rules.
+  const retry = coalesce(() => review.disabled && !signal.aborted && preview(), 1000)
+  on('changes status', retry, signal)
   preview()
   return {title: 'Import', content}
 }

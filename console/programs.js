@@ -63,7 +63,7 @@ export function listNames(programs) {
 export function describeImpact({items, unreadNodes = null}) {
   const now = items.filter(restarts), later = items.filter(program => !restarts(program))
   return [
-    now.length && `Will restart: ${listNames(now)}.`,
+    now.length && `Used by: ${listNames(now)}.`,
     later.length && `Applies on next start: ${listNames(later)}.`,
     unreadNodes && `Instances connected to ${unreadNodes.join(', ')} could not be listed.`,
   ].filter(Boolean).join(' ')

@@ -4,7 +4,7 @@ import {pollFailures, failuresIn} from './failures.js'
 import {loadInstances, listNames, layerOf, isMemberOf, isRolling, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
 import {quiet, configPath, send} from './api.js'
-import {revisionLink, toast, lastingToast, toastDuration} from './components.js'
+import {changeLink, toast, lastingToast, toastDuration} from './components.js'
 import {state, on} from './state.js'
 import {rollbackComment} from './services.js'
 import {count} from './format.js'
@@ -53,28 +53,35 @@ function assess({ns, revision, before}, now) {
   const isUpdated = item => isUp(item) && !(item.revision >= now.replacedIn)
   const starting = group => group.starting ?? 0 // these have started with the change, and are not awaited
   const passed = group => {
+    if (group.delivery) return group.delivery.count
     const hasBegun = group.outcome !== 'replaced' && layerOf(group, ns).target >= revision
-    const up = now.items.filter(item => isMemberOf(item)(group) && isUp(item))
+    const up = now.items.filter(item => isMemberOf(item)(group) && isUp(item) && item.seen >= revision)
     return Math.min(group.outcome === 'passed' ? group.size - starting(group) : hasBegun ? group.passed : 0, up.length)
   }
   const formerSize = group => before.groups.find(({idPrefix}) => idPrefix === group.idPrefix)?.size ?? 0
   const updated = others.running.filter(isUpdated).length + sum(now.groups, passed)
   const awaited = group => Math.max(group.size, formerSize(group)) - starting(group)
   const total = others.total + sum([...now.groups, ...vanished], awaited)
+  const isUnaffected = item => isAwaited(item) && item.unaffectedSince < revision && revision <= item.seen
+  const unaffected = Math.min(now.items.filter(isUnaffected).length, updated)
+  const failing = sum(now.groups, ({delivery}) => delivery?.failing ?? 0)
   const progress = [
-    total > 0 && `${updated} of ${count(total, 'instance')} updated`,
+    total > 0 && `${updated - unaffected} of ${count(total, 'instance')} updated`,
+    unaffected > 0 && `${unaffected} unaffected, as when a later layer overrides the change`,
+    failing > 0 && `${failing} failing`,
     now.replacedIn && updated < total && `Revision ${now.replacedIn} has changed its settings again`,
     others.deferred.length > 0 && `Applies on next start: ${listNames(others.deferred)}`,
   ].filter(Boolean).join('. ')
 
+  const outcomeOf = group => (group.delivery ?? group).outcome // a skipped rollout has a delivery
   const isInProgress = others.isInProgress ||
-    now.groups.some(({outcome}) => ['pending', 'inconclusive'].includes(outcome))
-  const group = now.groups.find(({outcome}) => outcome === 'failed')
+    now.groups.some(group => ['pending', 'inconclusive'].includes(outcomeOf(group)))
+  const group = now.groups.find(group => outcomeOf(group) === 'failed')
   let failure
   if (group) {
     const {goodAt, rolledBackIn} = layerOf(group, ns)
     failure = {
-      reason: `reported by API key ${group.actor}: ${group.lastFailure || group.reason}`,
+      reason: `reported by API key ${group.actor}: ${group.delivery?.reason || group.lastFailure || group.reason}`,
       rolledBackIn: rolledBackIn > revision && rolledBackIn,
       goodAt: goodAt < revision && goodAt, // or someone has fixed it already
     }
@@ -116,7 +123,7 @@ async function rollBack({ns, revision, rows}, {reason, goodAt}) {
   }
 }
 
-const rolledBack = (ns, revision) => ['It was rolled back in ', revisionLink(ns, revision), '.']
+const rolledBack = (ns, revision) => ['It was rolled back in ', changeLink(ns, revision), '.']
 
 /** Rolls a failed change back, and describes what became of it. @param {SavedChange} change */
 async function settle(change, failure) {
@@ -136,7 +143,7 @@ async function settle(change, failure) {
  */
 async function announce({ns, revision}, {reason, rolledBackIn}, outcome) {
   await pollFailures()
-  const subject = ['Revision ', revisionLink(ns, revision), ` of ${ns} failed`]
+  const subject = ['Revision ', changeLink(ns, revision), ` of ${ns} failed`]
   if (rolledBackIn) {
     const element = lastingToast(subject, '. ', rolledBack(ns, rolledBackIn)), shown = new AbortController()
     const yieldToPage = () => setTimeout(() => { // once the side panel has opened or closed
@@ -164,7 +171,7 @@ export async function trackRollout(change) {
   if (!before.groups.length && !before.others.some(isAwaited)) return
   let reported, wasGone = 0, graceStart = Date.now(), finishedAt = 0
   const report = text => {
-    if (newest === revision && text !== reported) toast('Saved as ', revisionLink(ns, revision), '. ', text)
+    if (newest === revision && text !== reported) toast('Saved as ', changeLink(ns, revision), '. ', text)
     reported = text
   }
   const stopGuarding = () => {
@@ -197,7 +204,7 @@ export async function trackRollout(change) {
     stopGuarding()
   }
   if (change.isGuarded) {
-    lastingToast('Revision ', revisionLink(ns, revision), ` of ${ns} is still rolling out after an hour. `,
+    lastingToast('Revision ', changeLink(ns, revision), ` of ${ns} is still rolling out after an hour. `,
       'This tab will no longer roll it back.')
   }
   stopGuarding()

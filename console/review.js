@@ -1,20 +1,18 @@
 // Every write is reviewed in a dialog before it is sent.
 
+import {rolloutSection, encryptsPlaintext} from './impact.js'
 import {trackRollout} from './progress.js'
-import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
-import {changeLines, changesOf, describeLockOut, describeProgress, toneOf} from './verdict.js'
-import {loadInstances, describeImpact, lacksRollback} from './programs.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, settingName, lastRuleHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
-import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
-  toast} from './components.js'
+import {button, callout, field, changeLink, openDialog, closeDialog, cancelButton, submitButton,
+  toast, lastingToast} from './components.js'
 import {state, on, watchUser} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
 import {ago, count, mono} from './format.js'
-import {$, h, fill, patch, sleep} from './dom.js'
+import {$, h, fill, sleep} from './dom.js'
 
 /**
  * @typedef {{value: string, type: string, revision?: number, isSummary?: boolean}} Side
@@ -33,7 +31,8 @@ import {$, h, fill, patch, sleep} from './dom.js'
  * @property {boolean} [isWide]        by default, if there are rows
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
  * @property {boolean} [isRecovery]    whether it restores the last good settings
- * @property {{comment?: string, duration?: string, isGuarded?: boolean}} [input]  the form's content, kept current
+ * @property {{comment?: string, duration?: string, isGuarded?: boolean, skipsRollout?: boolean}} [input]
+ *   the form's content, kept current; skipsRollout is kept only for the review that follows a conflict
  * @property {string} [idPrefix]       of the correlation ID
  * @property {Function} [onBack]      returns to the form that the review replaced
  * @property {Function} [onCommit]     called as soon as the write is known to have succeeded
@@ -60,78 +59,16 @@ function diffRows(ns, rows) {
   return rest.length ? [...shown, more] : shown
 }
 
-const encryptsPlaintext = ({from, to}) => from && to && !isSealed(from.value) && (to.isSummary || isSealed(to.value))
-
-/** Renders what a dry run has said about a rollback by the leader. */
-function describeForecasts(forecasts) {
-  return [...Map.groupBy(forecasts, ({reason}) => reason)].map(([reason, same]) => {
-    const nameOf = ({command, actor}) => forecasts.length > 1 ? `${command} (API key ${actor})` : command
-    const commands = [...new Set(same.map(nameOf))].join(' or ')
-    return same[0].rollsBack
-      ? h('p.hint', `This change is rolled back automatically if ${commands} fails. `,
-        'If an instance exits or disappears instead, the rollout pauses until another starts.')
-      : h('p.hint.warning', `The leader will not roll this change back if ${commands} fails, because ${reason}.`)
-  })
-}
-
-const describeOpenRollout = group => callout('info',
-  h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
-  changeLines(group))
-
-/**
- * Creates the part of a review that describes what happens to running applications. finish returns
- * what trackRollout needs to know from before the save.
- * @param {Plan} plan
- */
-function rolloutSection({ns, rows = [], request, isRecovery}, input) {
-  const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
-  const guard = h('input', {
-    type: 'checkbox', checked: input.isGuarded ?? true, onchange() { input.isGuarded = guard.checked },
-  })
-  const offer = h('div', {hidden: true}, h('label.inline', guard, 'Roll back if it fails'),
-    h('p.hint', 'Keep this tab open until the rollout is complete. Instances that run with ', mono('-rolling'),
-      ' and an API key with the role app need no tab.'))
-  const none = {items: [], groups: [], others: [], lockedOut: []}
-  const loaded = rows.length ? loadInstances(ns).catch(() => none) : Promise.resolve(none)
-  let before = none, forecasts = []
-
-  function draw() {
-    const standing = rows.length ? failuresIn(ns) : []
-    const isOpen = group => group.state === 'in-progress' && group.layers.some(layer => changesOf(layer).length)
-    patch(failures, !isRecovery && [
-      standing.map(failure =>
-        callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
-      before.groups.filter(isOpen).map(describeOpenRollout),
-    ])
-    patch(impact, h('p.hint', describeImpact(before)), describeForecasts(forecasts),
-      before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
-    // While a failure stands, another one would say nothing about this change.
-    offer.hidden = standing.length > 0 || !!isRecovery || rows.some(encryptsPlaintext) || !lacksRollback(before, ns)
-  }
-  loaded.then(async result => {
-    before = result
-    draw()
-    if (!before.groups.length || isRecovery) return
-    const response = await send({...request, query: {...request.query, 'dry-run': true}}, quiet).catch(() => null)
-    forecasts = response?.body.rollouts ?? [] // without an answer, the review promises nothing
-    draw()
-  })
-  draw()
-  if (rows.length) pollFailures()
-  return {
-    failures, impact: [impact, offer], draw,
-    finish: async () => ({before: await loaded, isGuarded: !offer.hidden && guard.checked}),
-  }
-}
-
 let updateReview = () => {}
 on('status failures', () => updateReview())
 
 /** Shows a diff, asks for a comment and sends the request. @param {Plan} plan */
 export function review(plan) {
   const {ns = '', rows = [], input = {}, verb = 'Save'} = plan
-  const request = () =>
-    ({...plan.request, query: {...plan.request.query, comment: comment.value, revert: duration.revert}})
+  const request = () => ({
+    ...plan.request,
+    query: {...plan.request.query, comment: comment.value, revert: duration.revert, now: rollout.isSkipped},
+  })
   const remember = () => {
     Object.assign(input, {comment: comment.value, duration: duration.text})
     showRequest(request())
@@ -143,7 +80,7 @@ export function review(plan) {
   const duration = durationPicker(input.duration, remember)
   const save = submitButton(isProduction(ns) ? `${verb} in production` : verb,
     {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
-  const rollout = rolloutSection(plan, input)
+  const rollout = rolloutSection(plan, input, remember)
 
   const exposed = rows.find(exposesSecret)
   let isSaving = false
@@ -198,7 +135,10 @@ export function review(plan) {
     } catch (error) {
       isSaving = false
       update()
-      if (error.status === 412 && plan.onConflict && isOpen()) return plan.onConflict()
+      if (error.status === 412 && plan.onConflict && isOpen()) {
+        input.skipsRollout = sent.query.now
+        return plan.onConflict()
+      }
       return report(error.detail + (error.outcome === 'unknown' ? '' : '. Nothing was changed.'))
     }
 
@@ -206,7 +146,10 @@ export function review(plan) {
     plan.onCommit?.()
     await catchUp(revision ?? 0)
     if (isOpen()) closeDialog()
-    toast(revision && ns ? ['Saved as ', revisionLink(ns, revision)] : plan.confirmation ?? 'Saved')
+    toast(revision && ns ? ['Saved as ', changeLink(ns, revision)] : plan.confirmation ?? 'Saved')
+    if (sent.query.now && !body?.now) {
+      lastingToast('The change is saved, but may not have skipped its rollout. Check Applications.')
+    }
     if (revision && ns) rollout.finish().then(known => trackRollout({ns, revision, rows, ...known}))
     await plan.onSaved?.(body, sent)
   }
@@ -253,7 +196,7 @@ async function commit(ns, request, idPrefix = 'console-', report) {
 /**
  * @typedef {object} BatchFields
  * @property {Partial<import('./api.js').Request>} request  the path defaults to the namespace's entries
- * @property {(row: Row) => Row} [mapRow]  changes how a row is displayed
+ * @property {(row: Row) => ?Row} [mapRow]  changes how a row is displayed, or hides it
  *
  * @typedef {Omit<Plan, 'request'> & BatchFields} BatchPlan
  */
@@ -268,7 +211,7 @@ export async function reviewBatch(ns, plan, previous = null) {
   plan.input ??= {}
   const hasMovedOn = watchUser(), preview = await previewBatch(ns, plan.request)
   if (hasMovedOn()) return
-  const rows = preview.rows.map(row => plan.mapRow?.(row) ?? row), notes = [plan.notes, preview.notes]
+  const rows = preview.rows.map(plan.mapRow ?? (row => row)).filter(Boolean), notes = [plan.notes, preview.notes]
   if (!rows.length) {
     const summary = h('p', preview.hasLeft ? 'Nothing to undo.' : 'No changes to save.')
     return openDialog({title: plan.title, ns, body: [summary, notes], actions: submitButton('Close')})

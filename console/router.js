@@ -39,7 +39,7 @@ function parse(hash) {
     case 'choose': return route('namespace', args[0])
     case 'history': case 'import': case 'applications': case 'sharing': return route(view, args[0])
     case 'compare': return {...route(view, args[1] ?? args[0], [], args), when: ''}
-    case 'search': case 'cluster': case 'access': case 'secrets': return route(view, '', [], args)
+    case 'search': case 'cluster': case 'access': case 'secrets': case 'variables': return route(view, '', [], args)
     default: return route('home')
   }
 }

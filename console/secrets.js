@@ -1,6 +1,6 @@
 import {get, getAll, getEntries, findNote} from './api.js'
 import {callout, codeBlock} from './components.js'
-import {state} from './state.js'
+import {state, isUnrestrictedAdmin} from './state.js'
 import {isSealed, sharingRuleOf, splitPublicKeys, namesNamespace, variableName} from './services.js'
 import {count, describeInvisible, keyName, mono, shellWord} from './format.js'
 import {h} from './dom.js'
@@ -119,12 +119,15 @@ export function notesOf(result) {
 export const lacksRecipients = ({code}) => code === 'no-recipients'
 
 /** Explains how to add a recipient to a namespace that has none. */
-export const noRecipientsHelp = ns => callout('warning',
-  h('p', 'This namespace has no recipients to encrypt secrets for. ',
-    'An admin of all namespaces can add a sharing rule with this command.'),
-  codeBlock(`confman share -always ${ns} NAME age1...`),
-  h('p', mono('age1...'), ' is the public key that ', mono('confman -keygen age'),
-    ' prints, on the machine of the person or the host that will decrypt them.'))
+export function noRecipientsHelp(ns) {
+  const {actor} = state.me, mayShare = isUnrestrictedAdmin()
+  const isValidName = /^\w[\w.@-]*$/.test(actor) && !/^(age1.*|you|always|add|with|to|from)$/i.test(actor)
+  return callout('warning',
+    h('p', 'This namespace has no recipients to encrypt secrets for. ',
+      mayShare ? 'Run this command where the CLI is logged in.' : 'Ask an admin of all namespaces to run this command.',
+      ' It shares the secrets with the private key on that machine, and creates one if needed.'),
+    codeBlock(`confman share -always ${ns} ${mayShare && isValidName ? actor : 'admin'} "$(confman -keygen age)" -y`))
+}
 
 /**
  * Returns the rows of a copy from another namespace that must be encrypted for ns: secrets, and new

@@ -58,6 +58,9 @@ export const affectsRecipients = (ns, {namespace}) => namespace === namesNamespa
 /** Starts the comment of a rollback, by the leader or by a user. */
 export const rollbackComment = 'Rolled back: '
 
+/** Ends the comment of a write that has skipped its rollout. */
+export const overrideComment = '(-now)'
+
 /** Counts the settings of a listed namespace, without its recipients. */
 export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys
 

@@ -52,7 +52,7 @@ export const state = {
   cluster: {nodes: []}, // GET /cluster
   reverts: [], // temporary changes that have not reverted yet
   failures: [], // the failed and paused rollouts; see failures.js
-  rollouts: {items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
+  rollouts: {known: true, items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
   instances: new Map(), // their reports by namespace; except on the home page, only failed ones
   guardedChanges: 0, // how many this tab will roll back if they fail
   namespaces: new Map(), // by name

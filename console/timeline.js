@@ -6,6 +6,7 @@ import {get, ifMissing, streamEvents} from './api.js'
 import {button} from './components.js'
 import {parseTime} from './time.js'
 import {state, href, go} from './state.js'
+import {overrideComment} from './services.js'
 import {count, shortDate, clockTime} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -43,7 +44,8 @@ function describeRevision(change) {
   const size = eventCount(change)
   const what = size > 1 ? `changed ${count(size, 'setting')}`
     : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
-  return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${actor} ${what}${comment && ` (${comment})`}`
+  const why = comment && ` (${comment.replace(overrideComment, '-now')})`
+  return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${actor} ${what}${why}`
 }
 
 function asOfField(ns, initial) {

@@ -1,6 +1,6 @@
 // Puts the leader's verdict on a group into words and a progress bar. It decides nothing.
 
-import {badge, revisionLink} from './components.js'
+import {badge, changeLink} from './components.js'
 import {recipientsKey} from './services.js'
 import {ago, count, mono, number} from './format.js'
 import {h} from './dom.js'
@@ -13,6 +13,7 @@ import {h} from './dom.js'
  * @property {number} goodAt       the revision of its last good settings, or 0
  * @property {Change[]} [changes]  that are being rolled out
  * @property {Change[]} [failed]   that failed first
+ * @property {Change[]} [refused]  that skipped their rollout, and that an instance cannot run
  * @property {string} [detail]     why its settings were invalid
  *
  * @typedef {object} Verdict  A group in GET /rollouts, or the equivalent for other applications.
@@ -24,7 +25,10 @@ import {h} from './dom.js'
  * @property {string} [reason]  if paused or failed
  * @property {string} [kept]    why the leader did not roll the change back
  * @property {boolean} [hiddenChanges]  whether a layer that the user cannot read has changed
+ * @property {string[]} [allLayers]     omitted if the user cannot read one of them
  * @property {number} [size]
+ * @property {number} [failing]         how many members fail their probe
+ * @property {string} [failingReason]
  * @property {{id: string, name: string, state: string}[]} [members]  the first ones
  * @property {Record<string, number>} [tally]  of all members, by state
  */
@@ -32,7 +36,7 @@ import {h} from './dom.js'
 const states = {
   failed: ['Rollout failed', 'danger'], paused: ['Paused', 'warning'], 'locked-out': ['Locked out', 'warning'],
   'in-progress': ['Rolling out', 'info'], 'rolled-back': ['Rolled back', 'warning'],
-  complete: ['Up to date', 'success'],
+  complete: ['Up to date'], // not green, because the instances may all be failing
 }
 export const toneOf = state => states[state]?.[1]
 export const stateBadge = state => badge(states[state]?.[0] ?? state, toneOf(state))
@@ -42,10 +46,9 @@ export const memberTones = {passed: 'success', trying: 'info', failed: 'danger',
 
 export const isStopped = ({state}) => ['failed', 'paused'].includes(state)
 
-// What each cause means for the reader, and whether the change may be at fault.
+// What each cause means for the reader, and whether restoring the last good settings may help.
 /** @type {Record<string, [string, boolean]>} */
 const causes = {
-  rejected: ['The change was not rolled back. Fix or undo it.', true],
   'all-lost': ['The change may have stopped every instance.', true],
   'instance-failed': ['One instance fails with settings that the others run.', true],
   lost: ['An instance was lost. Start or restart one to continue.', true],
@@ -57,13 +60,27 @@ const causes = {
   'cannot-store': ['The change is not the cause. The leader cannot write.', false],
 }
 
+/** Names the first keys of a change, and counts the others. */
+function listKeys(all, limit = 5) {
+  const keys = [...new Set(all.length > 1 ? all.filter(key => key !== recipientsKey) : all)]
+  return keys.slice(0, limit).join(', ') + (keys.length > limit ? ` and ${count(keys.length - limit, 'other key')}` : '')
+}
+
 /** @type {(verdict: Verdict) => [string, boolean]} */
 function meaningOf(verdict) {
   const {cause, kept, size, layers} = verdict, hasChanges = layers.some(layer => changesOf(layer).length)
+  const refused = layers.flatMap(layer => layer.refused ?? []).flatMap(({keys}) => keys)
+  if (refused.length) {
+    return [`An instance cannot run the change to ${listKeys(refused, 2)}. Undo it, and skip the rollout again.`, false]
+  }
   if (cause === 'rejected' && !concernedLayers(verdict).length) {
     return ['The change is in a layer that you cannot read.', false]
   }
   if (cause === 'rejected' && !kept && size > 0) return ['The leader is trying to roll the change back.', false]
+  if (cause === 'rejected') {
+    const keys = layers.flatMap(changesOf).flatMap(({keys}) => keys)
+    return [`The change${keys.length ? ' to ' + listKeys(keys, 2) : ''} was not rolled back. Fix or undo it.`, true]
+  }
   return causes[cause] ?? [hasChanges ? 'A change may be the cause.' : 'An instance needs attention.', true]
 }
 
@@ -71,7 +88,7 @@ export const conclusionOf = verdict => meaningOf(verdict)[0]
 export const mayBlameChange = verdict => meaningOf(verdict)[1]
 
 /** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
-export const changesOf = ({failed, changes}) => failed ?? changes ?? []
+export const changesOf = ({refused = [], failed, changes}) => [...refused, ...failed ?? changes ?? []]
 
 /** Returns the readable layers that have changed, or all if no layer has. @param {Verdict} verdict */
 export function concernedLayers({layers, hiddenChanges}) {
@@ -80,12 +97,9 @@ export function concernedLayers({layers, hiddenChanges}) {
 }
 
 /** Renders a line for each change of a verdict. @param {Verdict} verdict */
-export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys: all}) => {
-  const keys = all.length > 1 ? all.filter(key => key !== recipientsKey) : all
-  return h('p', 'Revision ', revisionLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
-    ' by ', h('b', actor), ' changed ', mono(keys.slice(0, 5).join(', ')),
-    keys.length > 5 && ` and ${count(keys.length - 5, 'other key')}`, '.')
-}))
+export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys}) =>
+  h('p', 'Revision ', changeLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
+    ' by ', h('b', actor), ' changed ', mono(listKeys(keys)), '.')))
 
 /** Renders why a rollout has stopped. @param {Verdict} verdict */
 export function reasonLines({actor, cause, reason, kept, layers}) {
@@ -99,6 +113,11 @@ export function reasonLines({actor, cause, reason, kept, layers}) {
 /** Describes how far a rollout has got. @param {Verdict} verdict */
 export const describeProgress = ({size, tally: {passed = 0} = {}}) =>
   `${number(passed)} of ${count(size, 'instance')} ${passed === 1 || size === 1 ? 'has' : 'have'} passed`
+
+/** Describes the members that fail their probe, if there are any. @param {Verdict} verdict */
+export const describeFailing = ({command, size, failing, failingReason}) => failing > 0 &&
+  `${number(failing)} of ${count(size, 'instance')} of ${command} ${failing === 1 ? 'is' : 'are'} failing` +
+    (failingReason ? `: ${failingReason}.` : '.')
 
 /** Renders a segment for each member, or for each state if the list is incomplete. @param {Verdict} verdict */
 export function progressBar({members = [], tally = {}, size}) {
@@ -117,8 +136,9 @@ export function progressBar({members = [], tally = {}, size}) {
 }
 
 /** Renders one of the leader's rollbacks as a sentence. */
-export const describeRollback = ({namespace, revision, time, reason}) => [
-  h('b', 'A change was rolled back'), ' in ', revisionLink(namespace, revision), ' ', ago(time), `, because ${reason}.`,
+export const describeRollback = ({namespace, revision, time, reason, keys}) => [
+  h('b', 'An earlier change ', keys && ['to ', mono(listKeys(keys)), ' '], 'was rolled back'),
+  ' in ', changeLink(namespace, revision), ' ', ago(time), `, because ${reason}.`,
 ]
 
 /** @param {Verdict} verdict */

@@ -1,0 +1,172 @@
+//go:build integration
+
+// Browser tests of what the web UI shows and offers during an incident, with real instances.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// waitStatus waits until the home page, the service's page and the applications of shop-production
+// all show exactly this status.
+func (t *tab) waitStatus(want string) {
+	for _, view := range []string{"#/", "#/-/service/shop", "#/-/applications/shop-production"} {
+		t.visit(view)
+		t.pollUntil(`[...document.querySelectorAll('.status .badge')].map(e => e.innerText).join(', ') === ` + jsString(want))
+	}
+}
+
+// TestConsoleIncident moves a database, and repairs the service from a phone.
+func TestConsoleIncident(t *testing.T) {
+	t.Parallel()
+	const ns = "shop-production"
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop-dev", "LEVEL", "dev")
+	n.put(t, ns, "LEVEL", "old")
+	databases, key := t.TempDir(), n.addKey(t, "shop", "app", ns)
+	writeFile(t, filepath.Join(databases, "old"), "")
+	var instances []*service
+	for range 2 {
+		instances = append(instances, startRolling(t, key, n, "-probe", `test -e `+databases+`/"$LEVEL"`, ns))
+	}
+	p := b.openAtWidth(n, adminKey, "", 390)
+	p.allowErrors("409", "412")
+	p.waitStatus("2 healthy, Up to date")
+	os.Remove(filepath.Join(databases, "old"))
+	p.waitStatus("2 failing, Up to date")
+	p.waitFor(`!document.querySelector('.rollout-summary .success')`)
+
+	// The offer is off in each new review. With it, both instances keep a value that fails its probe.
+	p.visit("#/" + ns + "/LEVEL")
+	p.fill("Value", "typo")
+	p.review()
+	p.click("Skip the rollout")
+	p.closeDialog()
+	p.review()
+	p.waitText("Up to 2 instances", "#skip")
+	p.waitFor(`!$('skip').querySelector('input').checked`)
+	p.click("Skip the rollout")
+	p.waitGone("rolled back automatically")
+	p.click("Save in production")
+	p.waitText("2 of 2 instances updated. 2 failing", "#toast")
+	waitForStarts(t, instances, "old typo", "old typo")
+
+	typo := n.get(t, ns, "LEVEL").Revision
+	p.visit("#/-/history/" + ns)
+	p.waitText("Rollout skipped", fmt.Sprint("#change-", typo))
+	p.click(fmt.Sprintf("Undo revision %d of %s", typo, ns))
+	p.click("Skip the rollout")
+	p.click("Save in production")
+	p.waitSaved()
+	waitForStarts(t, instances, "old typo old", "old typo old")
+
+	// The review shows the leader's refusal before the save.
+	n.put(t, ns, "PENDING", "1")
+	p.visit("#/" + ns + "/LEVEL")
+	p.fill("Value", "new")
+	p.review()
+	p.click("Skip the rollout")
+	p.waitText("PENDING", "#skip .danger")
+}
+
+// TestConsoleHealthOfOthers checks that an instance without -rolling that has rejected a change does
+// not look like one that is down, and that nothing looks healthy once the server is gone.
+func TestConsoleHealthOfOthers(t *testing.T) {
+	t.Parallel()
+	const ns = "shop-production"
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop-dev", "LEVEL", "dev")
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, adminKey, n)
+	down := filepath.Join(s.dir, "down")
+	s.startService("-healthy", "1s", "-probe", `[ "$LEVEL" = 1 -a ! -e `+down+` ]`, ns, "--", "sh", "-c", noteScript)
+	p := b.openSignedIn(n, adminKey, "")
+	p.waitStatus("1 healthy, Up to date")
+	n.put(t, ns, "LEVEL", "2")
+	p.waitStatus("1 healthy, Rollout failed")
+	writeFile(t, down, "")
+	n.put(t, ns, "LEVEL", "3")
+	p.waitStatus("1 failing, Rollout failed")
+
+	p.evalString(`window.fetch = () => Promise.reject(new TypeError('offline')), ''`)
+	p.waitText("Health unknown", ".status")
+	p.visit("#/")
+	p.waitText("Health unknown", ".status")
+}
+
+// TestConsoleWhatHappened follows a failure that the leader has kept, after one that it has rolled back.
+func TestConsoleWhatHappened(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop", "LEVEL", "good")
+	startRolling(t, n.addKey(t, "shop", "app", "shop"), n, "shop")
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
+	p := b.openSignedIn(n, adminKey, "#/-/applications/shop")
+	p.allowErrors("412")
+	n.patch(t, "shop", `{"FIRST":"1","LEVEL":"bad"}`)
+	p.waitText("FIRST, LEVEL was rolled back", "#rollback")
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
+
+	n.patch(t, "shop?now", `{"LEVEL":"bad","SECOND":"1"}`)
+	kept := n.get(t, "shop", "LEVEL").Revision
+	p.waitText("Rollout failed", ".rollout")
+	p.waitText("LEVEL, SECOND", ".rollout")
+	p.waitFor(`$('rollouts').offsetTop < $('rollback').offsetTop`)
+	p.click(fmt.Sprint("@", kept))
+	p.waitText("good", ".change[aria-current] del")
+	p.click(fmt.Sprintf("Undo revision %d of shop", kept))
+	p.confirm()
+	p.waitText("Undone", ".change[aria-current]")
+	checkValues(t, n, "shop", map[string]string{"LEVEL": "good"})
+}
+
+// TestConsoleVariables checks the table of a group's layers, and a change that a later layer overrides.
+func TestConsoleVariables(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	s := newShell(t, n.addKey(t, "shop", "app", "*"), n)
+	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key"))
+	pinned := fmt.Sprint("pinned@", n.put(t, "pinned", "REGION", "eu").Revision)
+	n.put(t, "pinned", "REGION", "us")
+	n.patch(t, "shop-base", `{"LEVEL":"base","URL":"https://${REGION}"}`)
+	n.put(t, "shop-production", "level", "own")
+	n.patch(t, "shop-production?seal", `{"TOKEN":"hunter2"}`)
+	layers := pinned + ",shop-base,shop-production"
+	s.startService("-rolling", "-healthy", "1s", layers, "--", "sh", "-c", noteScript)
+	n.waitForRollout(t, "shop-production", rolloutComplete, 1)
+
+	p := b.openSignedIn(n, adminKey, "#/-/applications/shop-production")
+	p.allowErrors("412")
+	p.click("Variables")
+	p.waitText("LEVEL own shop-production shop-base REGION eu "+pinned+" – TOKEN Secret shop-production – URL https://${REGION} shop-base", "tbody")
+	p.waitGone(recipientsKey)
+
+	// A review names only the group that the leader would not roll back.
+	startRolling(t, n.addKey(t, "viewer", "reader", "shop-base"), n, "shop-base")
+	newShell(t, adminKey, n).waitForPrograms("shop-base", `(?s)(\d +running .*){2}`)
+	p.visit("#/shop-base/LEVEL")
+	p.fill("Value", "changed")
+	p.review()
+	p.waitText("API key viewer", "#impact")
+	p.waitFor(`!$('impact').innerText.includes('API key shop') && $('impact').children.length === 2`)
+	p.confirm()
+	p.waitText("1 of 2 instances updated. 1 unaffected", "#toast")
+
+	// One layer is hidden from this API key.
+	limited := n.addKey(t, "limited", "reader", "shop-*")
+	p = b.openSignedIn(n, limited, "#/-/applications/shop-production")
+	p.waitText("1 healthy", ".rollout")
+	p.waitGone("Variables")
+	if resp := mustDo(t, "GET", n.url+"/api/v1/variables?layers="+layers, limited, ""); resp.status != http.StatusForbidden {
+		t.Errorf("got %v, want a refusal", resp)
+	}
+	if resp := mustDo(t, "GET", n.url+rolloutsPath, limited, ""); strings.Contains(string(resp.body), "pinned") {
+		t.Errorf("got %v, which names a hidden layer", resp)
+	}
+}

@@ -1,0 +1,114 @@
+// This file serves GET /api/v1/variables, which merges layers as "confman get -where" does. It neither
+// decrypts nor expands.
+
+package main
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// A variableItem is an item in the response of listVariables.
+type variableItem struct {
+	Name      string   `json:"name"`
+	Value     string   `json:"value"`
+	Layer     string   `json:"layer"`     // that wins
+	Key       string   `json:"key"`       // in that layer
+	Overrides []string `json:"overrides"` // the other layers that have the variable, in order
+}
+
+// listVariables lists the merged variables of ?layers by name.
+func (s *server) listVariables(c *request) error {
+	refs, err := c.layersParam()
+	if err != nil {
+		return err
+	}
+	p, err := c.parsePage('v', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	fresh, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	stored := make([]nsRevision, len(refs))
+	for i, ref := range refs {
+		stored[i] = nsRevision{ref.ns, latestRevision}
+		if !ref.isPast() {
+			continue
+		}
+		if stored[i].rev, err = s.resolveWhen(c, ref.when); err != nil {
+			return err
+		}
+	}
+	return s.sendPage(c, fresh, p, func(v *view) error { return v.addVariables(p, refs, stored) })
+}
+
+// layersParam parses ?layers, each of which the caller must be able to read.
+func (c *request) layersParam() (refs references, _ error) {
+	texts := strings.Split(c.query.Get("layers"), ",")
+	if slices.Contains(texts, "") || len(texts) > maxGroupLayers {
+		return nil, errBadRequest.errorf("layers must list 1 to %d namespaces, as in layers=common,web", maxGroupLayers)
+	}
+	for _, text := range texts {
+		ref, err := c.readableRef(text)
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, ref)
+	}
+	return refs, nil
+}
+
+// addVariables fills a page. It merges keys in place of values, and reads only the values that it adds.
+func (v *view) addVariables(p *page, refs references, stored []nsRevision) (err error) {
+	keys := make([]map[string]string, len(stored))
+	for i, at := range stored {
+		if keys[i], err = v.variableKeys(at); err != nil {
+			return err
+		}
+	}
+	merged := mergeByName(keys)
+	for _, name := range slices.Sorted(maps.Keys(merged)) {
+		if name < p.from {
+			continue
+		}
+		winner := merged[name]
+		r, err := v.recordAt(stored[winner.layer].ns, winner.value, stored[winner.layer].rev)
+		if err != nil {
+			return err
+		}
+		e := r.entry()
+		item := variableItem{Name: name, Value: typedValue{e.Value, e.Type}.text(), Layer: refs[winner.layer].String(), Key: e.Key}
+		for _, i := range winner.overridden {
+			item.Overrides = append(item.Overrides, refs[i].String())
+		}
+		if !p.add(name, marshalInTx(item)) {
+			break
+		}
+	}
+	return nil
+}
+
+// variableKeys returns the key behind each variable that a layer gives an application. A deleted
+// namespace has none.
+func (v *view) variableKeys(layer nsRevision) (map[string]string, error) {
+	if err := v.checkNamespaceExisted(layer.ns); err != nil {
+		return nil, err
+	}
+	records, err := v.entriesAt(layer.ns, "", "", layer.rev)
+	if err != nil {
+		return nil, err
+	}
+	var keys []string
+	for r := range records {
+		keys = append(keys, r.name())
+	}
+	byName, _, index := naming{}.names(slices.Values(keys))
+	delete(byName, recipientsKey)
+	if err := index.check(); err != nil {
+		return nil, asProblem(err).inField(layer.ns)
+	}
+	return byName, nil
+}
