@@ -242,7 +242,7 @@ func TestAccessMatrix(t *testing.T) {
 					existingURL := n.url + strings.NewReplacer("NS", who.ns, "WHO", "admin-"+n.id).Replace(tc.target)
 					missingURL := n.url + strings.NewReplacer("NS", who.ns+"-none", "WHO", "none").Replace(tc.target)
 					existing := denial(tc.method, existingURL, who.key, tc.body)
-					if missing := denial(tc.method, missingURL, who.key, tc.body); existing != missing {
+					if missing := denial(tc.method, missingURL, who.key, tc.body); existing != strings.ReplaceAll(missing, who.ns+"-none", who.ns) {
 						t.Errorf("%s %s on %s as %s: got %s if it exists and %s if not, want the same",
 							tc.method, target, n.id, who.name, existing, missing)
 					}

@@ -194,7 +194,7 @@ func TestReaders(t *testing.T) {
 		log += n.logOutput()
 	}
 	logged := found(log, `msg=request .* status=200 .* principal=(\w+) revision=[1-9]\d* source=127.0.0.1 namespace=\S*shop key=`)
-	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "head", "key", "past", "search"}) {
+	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "head", "key", "past", "search", "variables"}) {
 		t.Errorf("the logs have reads by %q, want one for each response with values", logged)
 	}
 	refused := found(log, `status=403 .* principal=rejected .* namespace=(\S+ key=\S+)`)

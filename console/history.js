@@ -341,7 +341,7 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
   const isRollback = comment.startsWith(rollbackComment) // to undo it would store the bad values again
   const isOverride = comment.endsWith(overrideComment)
-  const reason = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
+  const why = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
   const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canWrite(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
@@ -353,7 +353,7 @@ function changeItem(change, revert, showsNamespace, nameOf) {
         isOverride && badge('Rollout skipped', 'warning'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
-        reason && h('span', linkify(reason)),
+        why && h('span', linkify(why)),
         h('span.muted', ago(timestamp))),
       expand, details, revert && revertNotice(revert, change)),
     undoneIn ? badge(['Undone in ', revisionLink(namespace, undoneIn)])

@@ -63,7 +63,8 @@ const causes = {
 /** Names the first keys of a change, and counts the others. */
 function listKeys(all, limit = 5) {
   const keys = [...new Set(all.length > 1 ? all.filter(key => key !== recipientsKey) : all)]
-  return keys.slice(0, limit).join(', ') + (keys.length > limit ? ` and ${count(keys.length - limit, 'other key')}` : '')
+  const rest = keys.length > limit ? ` and ${count(keys.length - limit, 'other key')}` : ''
+  return keys.slice(0, limit).join(', ') + rest
 }
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
