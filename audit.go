@@ -74,7 +74,10 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, history keyHis
 	var old []byte
 	if replaced != nil {
 		e := *replaced
-		e.Namespace, e.Key, e.Value = "", "", "" // already in the event
+		// These are already in the event.
+		e.Namespace = ""
+		e.Key = ""
+		e.Value = ""
 		old = marshalInTx(&e)
 	}
 
@@ -409,7 +412,8 @@ func (v *view) verifyChainTail() {
 	var start eventID
 	count := 0
 	for e := range v.walkLogBackward(revisionEnd(v.appliedState().Revision)) {
-		if count++; count > 1000 {
+		count++
+		if count > 1000 {
 			start = e.id
 			break
 		}

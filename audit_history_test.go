@@ -37,7 +37,8 @@ func TestKeyHistorySearch(t *testing.T) {
 		for n := uint64(1); n <= changes; n++ {
 			steps := 0
 			e := v.searchHistory(rec.history, func(seq uint64, id eventID) bool {
-				if steps++; seq != id.Rev {
+				steps++
+				if seq != id.Rev {
 					t.Errorf("event %v: got sequence number %d, want %d", id, seq, id.Rev)
 				}
 				return seq >= n

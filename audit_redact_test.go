@@ -77,7 +77,8 @@ func TestRedactModel(t *testing.T) {
 			ts.apply(&command{Op: opName(g.pick("revert", "revert", "keep")), NS: "app", Revert: g.pendingRevert()})
 		default:
 			var cmds []*command
-			if state := ts.st.applied(); n == 16 { // in the same transaction
+			state := ts.st.applied()
+			if n == 16 { // in the same transaction
 				cmds = append(cmds, ts.trimCommand(state.Trimmed.Rev+g.Uint64N(state.Revision-state.Trimmed.Rev)))
 			}
 			for want := -1; want != 0; cmds = nil {
@@ -315,7 +316,8 @@ func TestRedactTampering(t *testing.T) {
 	}
 	for name, tamper := range tamperings {
 		l := newTamperedLog(t)
-		if tamper(l); verify(l).OK {
+		tamper(l)
+		if verify(l).OK {
 			t.Errorf("%s: the modification was not detected", name)
 		}
 	}

@@ -93,8 +93,13 @@ func (m *storeModel) apply(c *command) bool {
 	next := eventID{m.rev + 1, 0}
 	timestamp := formatTime(c.Time)
 	addEvent := func(e eventDoc) {
-		e.ID, e.Revision, e.Timestamp = next.String(), next.Rev, timestamp
-		e.Actor, e.Comment, e.CorrelationID, e.Source = c.Actor, c.Comment, c.CorrelationID, c.Source
+		e.ID = next.String()
+		e.Revision = next.Rev
+		e.Timestamp = timestamp
+		e.Actor = c.Actor
+		e.Comment = c.Comment
+		e.CorrelationID = c.CorrelationID
+		e.Source = c.Source
 		m.events = append(m.events, e)
 		m.rev = next.Rev
 		next.Index++
@@ -117,7 +122,9 @@ func (m *storeModel) apply(c *command) bool {
 			}
 			state := keyState{id: next}
 			if ch.Value == nil {
-				e.Action, e.Type, e.Version = "config.delete", old.Type, old.Version
+				e.Action = "config.delete"
+				e.Type = old.Type
+				e.Version = old.Version
 			} else {
 				state.entry = &entry{c.NS, ch.Key, *ch.Value, ch.Type, e.Version, next.Rev, timestamp, c.Actor}
 			}
@@ -144,7 +151,8 @@ func (m *storeModel) apply(c *command) bool {
 	case "trim":
 		from := m.trimmed
 		for m.events[m.trimmed].Revision <= c.Trim.Through {
-			if m.trimmed++; m.trimmed == len(m.events) {
+			m.trimmed++
+			if m.trimmed == len(m.events) {
 				break
 			}
 		}
@@ -383,7 +391,9 @@ func TestStoreModel(t *testing.T) {
 		steps = 20_000
 	}
 	r := seededRand(t)
-	m, ts, other := newStoreModel(), newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
+	m := newStoreModel()
+	ts := newTestStore(t, t.TempDir())
+	other := newTestStore(t, t.TempDir())
 	var logs []*raft.Log // not yet applied to the second store
 	applied := map[string]int{}
 	for step := range steps {
@@ -627,7 +637,8 @@ func TestTrim(t *testing.T) {
 		{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29},
 	} {
 		ts.apply(&command{Op: "trim", Trim: invalid})
-		if state.index++; *ts.st.applied() != state {
+		state.index++
+		if *ts.st.applied() != state {
 			t.Errorf("invalid trim %+v: got state %+v, want %+v", invalid, *ts.st.applied(), state)
 		}
 	}
@@ -822,7 +833,8 @@ func TestAuditLogPagination(t *testing.T) {
 		resp := serveGet(t, s, "/api/v1/audit/large?stale&limit=1000"+cursor)
 		var ids string
 		ids, cursor = eventIDs(resp)
-		if events += len(strings.Fields(ids)); len(resp.body) > maxPageBytes+3<<20 {
+		events += len(strings.Fields(ids))
+		if len(resp.body) > maxPageBytes+3<<20 {
 			t.Errorf("got a page of %d bytes, want about maxPageBytes", len(resp.body))
 		}
 		more, cursor = cursor != "", "&cursor="+cursor

@@ -110,7 +110,8 @@ func TestAPIKeyRotationGrace(t *testing.T) {
 	for _, key := range []string{first, second} {
 		var who struct{ NotAfter time.Time }
 		resp := whoami(key)
-		if json.Unmarshal(resp.body, &who); time.Until(who.NotAfter).Round(time.Hour) != time.Hour {
+		json.Unmarshal(resp.body, &who)
+		if time.Until(who.NotAfter).Round(time.Hour) != time.Hour {
 			t.Errorf("old secret: got %v, want an expiry in an hour", resp)
 		}
 	}

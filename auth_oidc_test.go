@@ -545,7 +545,9 @@ func TestClientAuthentication(t *testing.T) {
 		{[]string{basic, post}, basic, "wrong", "", 4},
 	} {
 		p.mu.Lock()
-		p.authMethods, p.clientMethod, p.clientError = tc.listed, tc.method, tc.rejection
+		p.authMethods = tc.listed
+		p.clientMethod = tc.method
+		p.clientError = tc.rejection
 		clear(p.exchanges)
 		p.mu.Unlock()
 		f.setIssuer("ClientSecret", tc.secret)
@@ -649,7 +651,9 @@ func TestLoginConfigValidation(t *testing.T) {
 	} {
 		tc.issuer.Name, tc.issuer.Url = "okta", "https://acme.okta.com"
 		var c config
-		c.Auth.Url, c.Auth.Issuers, c.Cluster.Secret = clusterURL, []issuerConfig{tc.issuer}, tc.secret
+		c.Auth.Url = clusterURL
+		c.Auth.Issuers = []issuerConfig{tc.issuer}
+		c.Cluster.Secret = tc.secret
 		err := c.validateIssuers()
 		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
 			t.Errorf("%+v: got %v, want %q", tc.issuer, err, tc.want)

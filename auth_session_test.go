@@ -58,7 +58,8 @@ func (f *sessionFixture) session(code string) string {
 	f.t.Helper()
 	resp := f.redeem(code, "mine")
 	var body struct{ Key string }
-	if json.Unmarshal(resp.body, &body); body.Key == "" {
+	json.Unmarshal(resp.body, &body)
+	if body.Key == "" {
 		f.t.Fatalf("redeeming a code: %v", resp)
 	}
 	return body.Key

@@ -824,7 +824,9 @@ func TestAuthRateLimit(t *testing.T) {
 		}
 		return resp.status
 	}
-	start, got, path := time.Now(), map[int]int{}, keyPath("app", "k")
+	start := time.Now()
+	got := map[int]int{}
+	path := keyPath("app", "k")
 	for i := 0; i < 3*limit || got[http.StatusTooManyRequests] == 0; i++ {
 		got[send("127.0.0.3", []string{wrongKey, "", expiredKey}[i%3], "GET", path)]++
 		if s := send("127.0.0.3", adminKey, "GET", path); s != http.StatusOK {

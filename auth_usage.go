@@ -328,7 +328,9 @@ func (u *usageLog) load(dir string, log *slog.Logger) {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.since, u.droppedBefore, u.dirty = sum.began(time.Now()), sum.DroppedBefore, sum.Since.IsZero()
+	u.since = sum.began(time.Now())
+	u.droppedBefore = sum.DroppedBefore
+	u.dirty = sum.Since.IsZero()
 	maps.Copy(u.lastUsed, sum.LastUsed)
 	for _, r := range sum.Reads {
 		u.add(r)
@@ -396,7 +398,8 @@ func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, gaps 
 			}
 		}
 	}
-	if gaps.UnreadNodes = unread; !s.historyStartsAfter(all.Since) {
+	gaps.UnreadNodes = unread
+	if !s.historyStartsAfter(all.Since) {
 		gaps.RecordedSince = formatRoundedUp(all.Since)
 	}
 	return all, gaps

@@ -65,7 +65,8 @@ func TestRouteExposure(t *testing.T) {
 	n := c.nodes[0]
 	marks := map[string]exposure{}
 	for _, rt := range new(server).routes() {
-		if marks[operationName(&rt)] = rt.exposes; rt.exposes == 0 {
+		marks[operationName(&rt)] = rt.exposes
+		if rt.exposes == 0 {
 			t.Errorf("%s does not say whether it exposes values", operationName(&rt))
 		}
 	}
@@ -194,7 +195,8 @@ func TestReaders(t *testing.T) {
 		log += n.logOutput()
 	}
 	logged := found(log, `msg=request .* status=200 .* principal=(\w+) revision=[1-9]\d* source=127.0.0.1 namespace=\S*shop key=`)
-	if slices.Sort(logged); !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "head", "key", "past", "search", "variables"}) {
+	slices.Sort(logged)
+	if !slices.Equal(logged, []string{"audit", "backup", "consul", "copy", "diff", "dry", "export", "head", "key", "past", "search", "variables"}) {
 		t.Errorf("the logs have reads by %q, want one for each response with values", logged)
 	}
 	refused := found(log, `status=403 .* principal=rejected .* namespace=(\S+ key=\S+)`)
@@ -248,7 +250,9 @@ func TestUsageLimits(t *testing.T) {
 		{Name: "docs", keyPolicy: keyPolicy{Role: "reader", Issuer: "ci", Namespaces: patterns{"docs"}}},
 		{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}},
 	}
-	ring, u, start := newKeyRing(keys, nil), newUsageLog(), time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	ring := newKeyRing(keys, nil)
+	u := newUsageLog()
+	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.1", start)
 	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.2", start.Add(time.Second))
 	token := ring.inherit(caller{}, "ci", func(requiredClaims) bool { return true })
@@ -281,7 +285,8 @@ func TestUsageLimits(t *testing.T) {
 		gone := newKeyRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}}, nil)
 		u.record(gone.keys[0].caller, []string{"shop"}, everyKey, "", start.Add(time.Hour))
 	}
-	if u.prune(keys[:2]); query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
+	u.prune(keys[:2])
+	if query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
 		t.Error("want only the reads of the removed API key that was used least recently to be dropped")
 	}
 }
@@ -425,7 +430,9 @@ func TestUsageFileDamaged(t *testing.T) {
 			if err := os.WriteFile(filepath.Join(dir, usageFile), []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			u, next, all := newUsageLog(), newUsageLog(), usageQuery{reads: true, keys: true}
+			u := newUsageLog()
+			next := newUsageLog()
+			all := usageQuery{reads: true, keys: true}
 			u.load(dir, log)
 			if sum := u.summary(all); sum.Reads != nil || len(sum.LastUsed) > 0 || sum.DroppedBefore.IsZero() {
 				t.Fatalf("%q: got %+v, want only a time before which records were dropped", text, sum)
@@ -462,7 +469,8 @@ func TestOmitValues(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if resp.Body.Close(); resp.StatusCode != http.StatusOK || len(resp.Header.Get("Confman-Start-Hash")) != want {
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusOK || len(resp.Header.Get("Confman-Start-Hash")) != want {
 			t.Errorf("a stream with %q: got %s and %v, want a hash of %d digits", query, resp.Status, resp.Header, want)
 		}
 	}

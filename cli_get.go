@@ -379,7 +379,8 @@ func (c *getCmd) decryptOrMask(out *os.File, variables map[string]string, source
 			if err != nil {
 				errs.add(name, withShareHint(source(name).ns, err))
 			}
-			if c.hasDecrypted, variables[name] = true, plaintext; !c.asMap {
+			c.hasDecrypted, variables[name] = true, plaintext
+			if !c.asMap {
 				variables[name] = typedValue{plaintext, typ}.text()
 			}
 		case c.hide || isTerminal(out):

@@ -431,7 +431,8 @@ func suggestImport(ns string, input []byte) string {
 		}
 		var starts strings.Builder
 		for line := range strings.Lines(normalizeText(input)) {
-			if number++; isStart[number] {
+			number++
+			if isStart[number] {
 				starts.WriteString(line)
 			}
 		}

@@ -138,7 +138,8 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 		return err
 	}
 	unused := "never"
-	if warnUnreadUsage(gaps.UnreadNodes); gaps.UnreadNodes != nil {
+	warnUnreadUsage(gaps.UnreadNodes)
+	if gaps.UnreadNodes != nil {
 		unused = "unknown"
 	} else if gaps.RecordedSince != "" {
 		unused = "not since " + sanitize(gaps.RecordedSince)

@@ -488,7 +488,8 @@ func (p reencryption) batches() (batches [][]change) {
 			continue
 		}
 		n := len(p.name) + len(key) + len(value)
-		if size += n; size > maxBatchSize || batches == nil {
+		size += n
+		if size > maxBatchSize || batches == nil {
 			batches, size = append(batches, nil), n
 		}
 		old, last := p.data.entries[key], len(batches)-1

@@ -142,7 +142,9 @@ func (c *cli) loadRoster(ctx context.Context) (r roster, err error) {
 	if r.names, err = c.loadListHistory(ctx, namesNamespace, ""); err != nil {
 		return r, err
 	}
-	r.owners, r.formerOwners, r.known = r.book.names(), map[string]string{}, map[keyFingerprint]string{}
+	r.owners = r.book.names()
+	r.formerOwners = map[string]string{}
+	r.known = map[keyFingerprint]string{}
 	for _, e := range r.names {
 		for _, key := range publicKeysIn(e.OldValue) {
 			if name := ownerName(e.Key); r.formerOwners[key] == "" && isPersonalName(name) {

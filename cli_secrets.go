@@ -76,7 +76,8 @@ func (c *secretsCmd) run(ctx context.Context, args []string) error {
 	for _, code := range slices.Sorted(maps.Keys(counts)) {
 		warnf("%s %s", countOf(counts[code], "secret"), cmp.Or(findingAdvice[code], "in need of attention"))
 	}
-	if delete(counts, codeUnchecked); len(counts) > 0 && err == nil {
+	delete(counts, codeUnchecked)
+	if len(counts) > 0 && err == nil {
 		return exitStatus(1)
 	}
 	return err

@@ -115,7 +115,9 @@ func TestPromptOnStderr(t *testing.T) {
 	}
 	var stdout, stderr strings.Builder
 	cmd := s.command("copy", "prompt-from", "prompt-to")
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, &stdout, &stderr
+	cmd.Stdin = tty
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	err := cmd.Run()
 	if err != nil || strings.Contains(stdout.String(), "[y/N]") || !strings.Contains(stderr.String(), "[y/N]") {
 		t.Errorf("copy: %v, stdout %q, stderr %q", err, &stdout, &stderr)
@@ -605,9 +607,13 @@ func TestConcurrentWrite(t *testing.T) {
 		expand := strings.NewReplacer("NS-", ns+"-", "NS", ns, "PUBLIC", public,
 			"REVISION", fmt.Sprint(revision), "BEFORE", fmt.Sprint(revision-1)).Replace
 
-		target, key, value := ns, tc.key, expand(tc.value)
+		target := ns
+		key := tc.key
+		value := expand(tc.value)
 		if strings.HasPrefix(key, "NS-") {
-			target, key, value = namesNamespace, expand(key), ana+" "+value
+			target = namesNamespace
+			key = expand(key)
+			value = ana + " " + value
 		} else if value == secret {
 			value = encrypt(ns)
 		}

@@ -79,7 +79,9 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 	if len(args) < 2 {
 		return c.listRecipients(ctx, append(args, "*")[0])
 	}
-	pattern, name, newKeys := args[0], args[1], args[2:]
+	pattern := args[0]
+	name := args[1]
+	newKeys := args[2:]
 	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
@@ -341,7 +343,8 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 			names = append(names, name)
 		}
 		fmt.Fprintf(&rows, "%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
-		if notes = append(notes, n.sharing.rolloverNotes(n.name)...); n.listErr != nil {
+		notes = append(notes, n.sharing.rolloverNotes(n.name)...)
+		if n.listErr != nil {
 			notes = append(notes, fmt.Sprintf("%s: %v", n.name, n.listErr))
 		}
 	}

@@ -65,7 +65,8 @@ func (c *cli) checkRuleRemoval(ctx context.Context, ns string, changes []change)
 func (n secretNamespace) errManaged(command string, keys []string, args ...string) error {
 	var all, listing []string
 	for _, r := range n.sharing.Recipients {
-		if all = append(all, r.Rules...); slices.Contains(keys, r.PublicKey) {
+		all = append(all, r.Rules...)
+		if slices.Contains(keys, r.PublicKey) {
 			listing = append(listing, r.Rules...)
 		}
 	}
@@ -130,7 +131,8 @@ func (c *shareCmd) addRules(ctx context.Context, r roster, pattern, name string,
 		return err
 	}
 	notes := after.rolloverNotes(name)
-	if printNotes(notes); notes == nil {
+	printNotes(notes)
+	if notes == nil {
 		r.warnOtherKeys(name, keys)
 	}
 	question := fmt.Sprintf("share the secrets of %s with %s (public key %s), now and in future?", pattern, name, details)
@@ -160,7 +162,8 @@ func (b addressBook) rolloverNotes(name string) (notes []string) {
 func (l recipientList) rolloverNotes(ns string) (notes []string) {
 	keys, first := grouping{}, map[string]recipient{}
 	for _, r := range l.Recipients {
-		if keys.add(r.Name, abbreviateKey(r.PublicKey)); len(keys[r.Name]) == 1 {
+		keys.add(r.Name, abbreviateKey(r.PublicKey))
+		if len(keys[r.Name]) == 1 {
 			first[r.Name] = r
 		}
 	}
@@ -197,7 +200,8 @@ func (c *shareCmd) adoptRecipients(r roster, rc ruleChange, namespaces []secretN
 			if err != nil {
 				return err
 			}
-			if rule := sharingRuleKey(n.name, cmp.Or(r.owners[key], abbreviateKey(key))); keep {
+			if keep {
+				rule := sharingRuleKey(n.name, cmp.Or(r.owners[key], abbreviateKey(key)))
 				rc.lists[rule] = uniqueStrings(r.book.publicKeys(rule), rc.lists[rule], []string{key})
 			}
 		}
@@ -329,7 +333,8 @@ func (c *cli) applyRuleChange(ctx context.Context, r roster, rc ruleChange, name
 		if err != nil {
 			return err
 		}
-		if all = append(all, p); len(p.values) > 0 {
+		all = append(all, p)
+		if len(p.values) > 0 {
 			plans = append(plans, p)
 		}
 	}
@@ -388,7 +393,8 @@ func (revert revertedValues) checkRuleChange(before, after ruleIndex, m removal)
 func (c *cli) planManaged(ctx context.Context, r roster, n secretNamespace, next recipientList) (reencryption, error) {
 	keys := next.publicKeys()
 	p, err := c.planReencryption(ctx, r, n.without(func(s storedSecret) bool { return s.label.isExactly(n.name, keys) }), keys, keys)
-	if p.resetsList = !next.Managed; p.resetsList {
+	p.resetsList = !next.Managed
+	if p.resetsList {
 		p.values[recipientsKey] = strings.Join(keys, " ")
 		p.notes = append(p.notes, fmt.Sprintf(`%s has no sharing rule left, so its only recipients are those of "always": %s`,
 			n.name, cmp.Or(r.describeAll(keys), "nobody")))

@@ -39,13 +39,19 @@ func TestTeam(t *testing.T) {
 		s.resetHome()
 		return s
 	}
-	root, spare, host := user(adminKey), user(readerKey), user(readerKey)
+	root := user(adminKey)
+	spare := user(readerKey)
+	host := user(readerKey)
 	newKey := func(flags string) string {
 		return strings.Fields(root.wantExit(0, "", "key add -role admin "+flags))[0]
 	}
 	anaKey := newKey("ana -namespaces *-staging,*-production,confman.names")
-	ana, bo, ci := user(anaKey), user(newKey("bo -namespaces *-staging")), user(newKey("ci -namespaces *-production"))
-	anaPublic, hostPublic, sparePublic := ana.newAgeKey("key"), host.newAgeKey("key"), spare.newAgeKey("key")
+	ana := user(anaKey)
+	bo := user(newKey("bo -namespaces *-staging"))
+	ci := user(newKey("ci -namespaces *-production"))
+	anaPublic := ana.newAgeKey("key")
+	hostPublic := host.newAgeKey("key")
+	sparePublic := spare.newAgeKey("key")
 
 	root.wantExit(0, "", "share -always -y * spare "+sparePublic)
 	root.wantExit(0, "", "share -always -y *-production prod-hosts "+hostPublic)
@@ -157,7 +163,9 @@ func TestFirstRuleAsks(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).leader()
 	s := newShell(t, adminKey, n)
-	own, host, unnamed := s.newAgeKey("key"), newIdentity(t).Recipient().String(), newIdentity(t).Recipient().String()
+	own := s.newAgeKey("key")
+	host := newIdentity(t).Recipient().String()
+	unnamed := newIdentity(t).Recipient().String()
 	n.put(t, "shop", recipientsKey, own+" "+unnamed)
 	s.wantExit(0, "hunter2", "set shop -secret K")
 	s.wantExit(1, "", "share -always -y shop hosts "+host, "shop: you, added to shop by ops@test", abbreviateKey(unnamed))
@@ -320,7 +328,10 @@ func newAccessModel(t *testing.T, r *rand.Rand, keepsEncrypted bool) *accessMode
 		withAPIKey(accessAPIKeys["namer"], "namer", "admin", "Namespaces", []string{namesNamespace})).leader()
 	m := &accessModel{T: t, r: r, n: n, shells: map[string]*shell{}, gone: map[string]bool{}, revisions: map[string][]string{}}
 	m.keepsEncrypted = keepsEncrypted
-	spare, carl, ana, bo := m.newKey("spare"), m.newKey("carl"), m.newKey("ana"), m.newKey("bo")
+	spare := m.newKey("spare")
+	carl := m.newKey("carl")
+	ana := m.newKey("ana")
+	bo := m.newKey("bo")
 	n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"spare":%[1]q,"carl":%q,"ana":%q,"bo":%q}`, spare, carl, ana, bo))
 	for name, apiKey := range accessAPIKeys {
 		s := newShell(t, apiKey, n)
@@ -394,7 +405,10 @@ func (m *accessModel) step(op int) {
 	if who == "carl" {
 		ns = m.pick(accessNamespaces[:2]...)
 	}
-	admin, pattern, person, secret := m.pick("owner", "admin"), m.pick(accessPatterns...), m.pick(accessPeople...), m.pick("A", "B")
+	admin := m.pick("owner", "admin")
+	pattern := m.pick(accessPatterns...)
+	person := m.pick(accessPeople...)
+	secret := m.pick("A", "B")
 	key, spare := m.pick(m.keysOf(person)...), m.keys[0].public
 	revert := m.pick("", "", "2s")
 	write := func(principal string, args ...string) {
@@ -467,7 +481,8 @@ func (m *accessModel) step(op int) {
 			m.api(who, "PATCH", ns+"?from="+from, "")
 		}
 	case 16:
-		if ns = m.pick(ns, ns, namesNamespace); m.r.IntN(2) == 0 {
+		ns = m.pick(ns, ns, namesNamespace)
+		if m.r.IntN(2) == 0 {
 			write(admin, "undo", "-y", ns, m.pick(m.revisions[ns]...))
 		} else {
 			m.api(admin, "PUT", ns+m.pick("?undo=", "?from="+ns+"@")+m.pick(m.revisions[ns]...), "")
@@ -523,7 +538,8 @@ func (m *accessModel) step(op int) {
 		m.offboard(admin, person)
 	}
 
-	if m.state = m.read(); isGrant {
+	m.state = m.read()
+	if isGrant {
 		delete(m.gone, person)
 	}
 	if isRestore {
@@ -687,7 +703,8 @@ func (m *accessModel) check(namespaces ...string) {
 				continue
 			}
 			// A name in the row accounts for only one public key.
-			if names--; names < 0 || !slices.Contains(intended, key) || !m.isNamedIn(row, key) {
+			names--
+			if names < 0 || !slices.Contains(intended, key) || !m.isNamedIn(row, key) {
 				m.fail("share %s omits %s, which can decrypt %s:\n%s", at[0], key, at[1], output)
 			}
 		}
@@ -734,18 +751,22 @@ func (m *accessModel) leaks() map[[2]string]stableCode {
 					secrets[variable(key)] = secrets[variable(key)] || isEncrypted(value)
 				}
 			}
-			at, old, value := [2]string{ns, e.Key}, values[e.Key], *cmp.Or(e.NewValue, new(""))
+			at := [2]string{ns, e.Key}
+			old := values[e.Key]
+			value := *cmp.Or(e.NewValue, new(""))
 			if e.Action != "config.set" && e.Action != "config.delete" || e.Redacted != nil && e.Redacted.NewValue {
 				continue
 			}
-			switch values[e.Key] = value; {
+			values[e.Key] = value
+			switch {
 			case e.NewValue == nil:
 				delete(leaks, at)
 			case isEncrypted(value):
 				if _, isRestored := wasPlaintext[value]; !isRestored {
 					wasPlaintext[value] = old != "" && m.decrypt(value) == m.decrypt(old) && (!isEncrypted(old) || wasPlaintext[old])
 				}
-				if delete(leaks, at); wasPlaintext[value] {
+				delete(leaks, at)
+				if wasPlaintext[value] {
 					leaks[at] = codeRotate
 				}
 			case !secrets[variable(e.Key)]:

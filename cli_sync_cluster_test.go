@@ -72,7 +72,8 @@ func (k *fakeKubernetes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusConflict)
 	default:
 		k.writes = append(k.writes, path)
-		if k.merge(path, body); k.admit != nil {
+		k.merge(path, body)
+		if k.admit != nil {
 			k.admit(path)
 		}
 		json.NewEncoder(w).Encode(k.objects[path])
@@ -111,7 +112,8 @@ func (k *fakeKubernetes) data(n kubeName) kubeData {
 	for _, field := range []string{"data", "binaryData"} {
 		values, _ := object[field].(kubeFields)
 		for key, value := range values {
-			if data[key] = value.(string); n.kind == kubeSecret || field == "binaryData" {
+			data[key] = value.(string)
+			if n.kind == kubeSecret || field == "binaryData" {
 				decoded, _ := base64.StdEncoding.DecodeString(data[key])
 				data[key] = string(decoded)
 			}
@@ -136,8 +138,10 @@ func (k *fakeKubernetes) merge(path string, patch kubeFields) {
 					to[name] = kubeFields{}
 				}
 				apply(to[name].(kubeFields), fields)
-			} else if to[name] = value; value == nil {
+			} else if value == nil {
 				delete(to, name)
+			} else {
+				to[name] = value
 			}
 		}
 	}
@@ -192,7 +196,9 @@ func (c *fakeContainer) step(spec podSpec, read func(kubeName) kubeData, outage 
 			c.retry = time.Now().Add(15 * time.Second) // the reason outlasts a repair
 			return
 		}
-		c.running, c.doomed, c.since = true, outage || c.image == "broken" || c.has("crash"), time.Now()
+		c.running = true
+		c.doomed = outage || c.image == "broken" || c.has("crash")
+		c.since = time.Now()
 		c.starts++
 	}
 }
@@ -209,7 +215,8 @@ func readPodObjects(spec podSpec, read func(kubeName) kubeData) (env kubeData, w
 			return
 		}
 		data := read(n)
-		if maps.Copy(env, data); data == nil || len(spec.missingKeys(n, data)) > 0 {
+		maps.Copy(env, data)
+		if data == nil || len(spec.missingKeys(n, data)) > 0 {
 			waiting = reason
 		}
 	}
@@ -229,7 +236,10 @@ func (c *fakeContainer) crash() {
 	if !c.running {
 		return
 	}
-	c.running, c.ready, c.since, c.retry = false, false, time.Now(), time.Now()
+	c.running = false
+	c.ready = false
+	c.since = time.Now()
+	c.retry = time.Now()
 	if c.starts > 1 {
 		c.retry = c.retry.Add(min(10*time.Second<<min(c.starts-2, 5), 5*time.Minute))
 	}
@@ -247,13 +257,15 @@ func (c *fakeContainer) podStatus() kubeFields {
 	case c.starts == 0:
 		phase, status["state"] = "Pending", kubeFields{"waiting": kubeFields{"reason": c.waiting, "message": "private details"}}
 	case c.running:
-		if status["state"] = (kubeFields{"running": kubeFields{"startedAt": nodeTime}}); c.starts > 1 {
+		status["state"] = (kubeFields{"running": kubeFields{"startedAt": nodeTime}})
+		if c.starts > 1 {
 			status["lastState"] = exit
 		}
 	case time.Since(c.since) < 5*time.Second:
 		status["state"] = exit
 	default:
-		if status["state"] = (kubeFields{"waiting": kubeFields{"reason": cmp.Or(c.waiting, "CrashLoopBackOff")}}); c.starts%2 == 0 {
+		status["state"] = (kubeFields{"waiting": kubeFields{"reason": cmp.Or(c.waiting, "CrashLoopBackOff")}})
+		if c.starts%2 == 0 {
 			status["lastState"] = exit
 		}
 	}
@@ -339,7 +351,8 @@ func (c *fakeCluster) tick() {
 			return true
 		}
 		group := p.owner + p.template.id
-		if scheduled[group]++; c.capacity == 0 || p.container.starts > 0 || scheduled[group] <= c.capacity {
+		scheduled[group]++
+		if c.capacity == 0 || p.container.starts > 0 || scheduled[group] <= c.capacity {
 			p.container.step(p.template.Spec, c.api.data, c.outage)
 			c.api.merge("pods/"+p.name, kubeFields{"status": p.container.podStatus()})
 		}
@@ -408,7 +421,8 @@ func (c *fakeCluster) remove(p *fakePod) {
 // count returns how many pods a workload has, and how many of them are up to date and are ready.
 func (c *fakeCluster) count(w *fakeWorkload) (all, updated, ready int) {
 	for _, p := range c.podsOf(w.path) {
-		if all++; p.template.id == w.template.id {
+		all++
+		if p.template.id == w.template.id {
 			updated++
 		}
 		if p.container.ready {
@@ -445,7 +459,8 @@ func (c *fakeCluster) roll(w *fakeWorkload) {
 	for ; w.scaled > desired && len(pods) > desired; pods = pods[:len(pods)-1] {
 		c.remove(pods[len(pods)-1])
 	}
-	if w.scaled = desired; w.Spec.Paused {
+	w.scaled = desired
+	if w.Spec.Paused {
 		return
 	}
 	for _, p := range slices.Backward(c.podsOf(w.path)) {

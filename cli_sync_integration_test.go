@@ -61,7 +61,9 @@ func connectKubernetes(t *testing.T) *kubeCluster {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	chain, roots, dir := conn.ConnectionState().PeerCertificates, x509.NewCertPool(), t.TempDir()
+	chain := conn.ConnectionState().PeerCertificates
+	roots := x509.NewCertPool()
+	dir := t.TempDir()
 	k := &kubeCluster{ca: chain[len(chain)-1]}
 	roots.AddCert(k.ca)
 	k.admin = kubeClient{url: server, tokenFile: filepath.Join(dir, "token"), http: &http.Client{
@@ -424,7 +426,8 @@ func TestKubernetesSync(t *testing.T) {
 			s.start("secret/web NS")
 			s.waitState("secret/web", "running")
 			before := s.object("secret/web").metadata.ResourceVersion
-			if s.change(1, "deployment/web needs the key A", "rm A"); s.object("secret/web").metadata.ResourceVersion != before {
+			s.change(1, "deployment/web needs the key A", "rm A")
+			if s.object("secret/web").metadata.ResourceVersion != before {
 				s.t.Error("the object was written")
 			}
 			s.change(0, upToDate, "set A=1")
@@ -457,7 +460,8 @@ func TestKubernetesSync(t *testing.T) {
 			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
 			version := s.object("secret/web").version()
 			kubectl(s.t, "-n", s.ns, "wait", "deployment/web", "--for", `jsonpath={.metadata.annotations.secret\.confman/web}=`+version, "--timeout", "2m")
-			if s.wantPods(3, two); strings.Count(s.sync.errorOutput(), "restarting") != restarts {
+			s.wantPods(3, two)
+			if strings.Count(s.sync.errorOutput(), "restarting") != restarts {
 				s.t.Error("sync has restarted pods that were current")
 			}
 		},
@@ -601,7 +605,8 @@ func TestKubernetesSync(t *testing.T) {
 				"secret/tls": "running", "secret/web": "running", "configmap/binary": "running",
 				"configmap/secrets": "failed: .*ConfigMap", "secret/missing": "failed: .*needs B", "secret/empty": "failed: .*no settings",
 			} {
-				if s.waitState(object, state); s.object(object).exists() != (state == "running") {
+				s.waitState(object, state)
+				if s.object(object).exists() != (state == "running") {
 					s.t.Errorf("%s is %s, and exists = %v", object, state, s.object(object).exists())
 				}
 			}
@@ -613,7 +618,8 @@ func TestKubernetesSync(t *testing.T) {
 			wantUnwritten := func(object, reason string, change func()) {
 				before := s.object(object).metadata.ResourceVersion
 				change()
-				if s.waitState(object, "failed: .*"+reason); s.object(object).metadata.ResourceVersion != before {
+				s.waitState(object, "failed: .*"+reason)
+				if s.object(object).metadata.ResourceVersion != before {
 					s.t.Errorf("%s was written despite: %s", object, reason)
 				}
 			}

@@ -141,7 +141,9 @@ func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
 		if reason := p.refusal(o, o.change.data); reason != "" {
 			status = syncStatus{stateFailed, reason}
 		} else {
-			o.data, o.change.admitted, o.change.rejected = o.change.data, true, ""
+			o.data = o.change.data
+			o.change.admitted = true
+			o.change.rejected = ""
 		}
 	}
 
@@ -199,7 +201,9 @@ func (p *syncPass) replace(ctx context.Context, o *syncedObject) (err error) {
 		}
 	}
 
-	verb, old, result := "updated", o.stored, kubeObject{}
+	verb := "updated"
+	old := o.stored
+	result := kubeObject{}
 	if old.exists() {
 		result, err = p.kube.replaceData(ctx, o.object, old, o.data)
 	} else {

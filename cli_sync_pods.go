@@ -66,7 +66,9 @@ func (h *dataHistory) note(o kubeObject, from time.Time) {
 	const maxPeriods = 16 // a container is looked up in the pass after its start
 	period := &dataPeriod{o.version(), o.data, cmp.Or(from, o.date)}
 	if h.first == nil {
-		h.first, h.settled, h.recent = period, period, []*dataPeriod{period}
+		h.first = period
+		h.settled = period
+		h.recent = []*dataPeriod{period}
 	} else if period.version != h.recent[len(h.recent)-1].version {
 		h.recent = append(h.recent[max(0, len(h.recent)-maxPeriods):], period)
 	}
@@ -141,7 +143,9 @@ func (s *syncer) list(ctx context.Context) error {
 	for _, listed := range workloads {
 		if usesAny(listed.Spec.Template.Spec) {
 			w := cmp.Or(knownWorkloads[listed.Metadata.UID], &syncedWorkload{applied: map[*syncedObject]*dataPeriod{}})
-			w.kubeWorkload, w.pods, w.leaving = listed, nil, nil
+			w.kubeWorkload = listed
+			w.pods = nil
+			w.leaving = nil
 			s.workloads, owners[kubeName{w.kind, w.Metadata.Name}] = append(s.workloads, w), w
 		}
 	}
@@ -153,7 +157,8 @@ func (s *syncer) list(ctx context.Context) error {
 		p := cmp.Or(knownPods[listed.Metadata.UID], &syncedPod{})
 		p.update(listed, s.listed, date)
 		s.pods = append(s.pods, p)
-		if p.owner = owners[p.workload()]; p.owner != nil && p.isLeaving() {
+		p.owner = owners[p.workload()]
+		if p.owner != nil && p.isLeaving() {
 			p.owner.leaving = append(p.owner.leaving, p)
 		} else if p.owner != nil {
 			p.owner.pods = append(p.owner.pods, p)

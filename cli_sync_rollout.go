@@ -315,7 +315,9 @@ func (s *syncer) correct(ctx context.Context, w *syncedWorkload, objects []*sync
 		w.trial.isRepair = true
 	}
 	t := w.trial
-	t.progress, t.corrected, t.restarts = newProgress(), append(t.corrected, periods...), t.restarts+1
+	t.progress = newProgress()
+	t.corrected = append(t.corrected, periods...)
+	t.restarts = t.restarts + 1
 	for _, o := range objects {
 		if !t.has(o) {
 			t.changes[o] = triedChange{}
@@ -385,7 +387,9 @@ func (w *syncedWorkload) hasPassed() bool {
 	if w.isRestartable() && !w.canTry() {
 		return w.isObserved()
 	}
-	t, isStable, starts := w.trial, w.isHealthy(), 0
+	t := w.trial
+	isStable := w.isHealthy()
+	starts := 0
 	var healthy time.Duration
 	for o := range t.changes {
 		healthy = max(healthy, o.healthy)

@@ -106,7 +106,8 @@ func (w *syncWorld) setOf(o *syncedObject, settings ...string) {
 
 func (w *syncWorld) pass() time.Duration {
 	pause := w.sync.pass(w.t.Context())
-	if w.nextPass = time.Now().Add(pause); w.checked != nil {
+	w.nextPass = time.Now().Add(pause)
+	if w.checked != nil {
 		w.checked()
 	}
 	return pause
@@ -115,7 +116,8 @@ func (w *syncWorld) pass() time.Duration {
 // run lets the cluster and sync run for some time.
 func (w *syncWorld) run(d time.Duration) {
 	for range d / time.Second {
-		if w.tick(); !time.Now().Before(w.nextPass) {
+		w.tick()
+		if !time.Now().Before(w.nextPass) {
 			w.pass()
 		}
 	}
@@ -494,7 +496,8 @@ func TestSyncStalePods(t *testing.T) {
 			w.put(webPath, "spec: {replicas: 4}")
 			w.wantOutcome("failed")
 			w.run(time.Minute)
-			if w.wantValues(webPath, "1 1 1 1"); !slices.Equal(w.uids(webPath)[:2], old) {
+			w.wantValues(webPath, "1 1 1 1")
+			if !slices.Equal(w.uids(webPath)[:2], old) {
 				w.t.Error("pods with the current data were replaced")
 			}
 		},
@@ -609,7 +612,8 @@ func TestSyncNextStart(t *testing.T) {
 	} {
 		t.Run(truncate(tc.patch, 50), func(t *testing.T) {
 			syncTest(t, "secret/web shop", func(w *syncWorld) {
-				if w.deploy(); tc.patch != barePod {
+				w.deploy()
+				if tc.patch != barePod {
 					w.deploy(tc.path)
 				}
 				w.put(tc.path, "%s", tc.patch)
@@ -786,7 +790,8 @@ func TestSyncRestores(t *testing.T) {
 			w.set("A=2")
 			w.run(8 * time.Second)
 			w.outage = false
-			if w.until("a third start", func() bool { return w.podsOf(webPath)[2].container.starts == 3 }); w.state() != stateStarting {
+			w.until("a third start", func() bool { return w.podsOf(webPath)[2].container.starts == 3 })
+			if w.state() != stateStarting {
 				w.t.Fatal(w.state())
 			}
 			w.wantOutcome("running")
@@ -942,7 +947,8 @@ func TestSyncRequiredKeys(t *testing.T) {
 				syncTest(t, tc.kind+"/web shop "+flag, func(w *syncWorld) {
 					w.put(path, format, tc.spec)
 					w.pass() // a creation is never refused
-					if w.set("B=2"); !tc.refused {
+					w.set("B=2")
+					if !tc.refused {
 						w.wantData(kubeData{"B": "2"})
 						return
 					}
@@ -1135,7 +1141,8 @@ func TestSyncRequests(t *testing.T) {
 	syncTest(t, "secret/web shop;configmap/web shop", func(w *syncWorld) {
 		w.deploy(webPath)
 		w.api.tokens = nil
-		if w.pass(); len(w.api.tokens) != 6 {
+		w.pass()
+		if len(w.api.tokens) != 6 {
 			t.Errorf("a pass took %d requests, want 4 lists and 2 objects", len(w.api.tokens))
 		}
 
@@ -1145,13 +1152,15 @@ func TestSyncRequests(t *testing.T) {
 		w.api.tokens = nil
 		w.receive(0, w.newLayer(w.syncedObject, 0, "A=2"))
 		time.Sleep(syncQuietPeriod)
-		if w.pass(); w.inTemplate(webPath) == "" || len(w.api.tokens) != 9 {
+		w.pass()
+		if w.inTemplate(webPath) == "" || len(w.api.tokens) != 9 {
 			t.Errorf("got the mark %q after %d requests, want a second page and two writes", w.inTemplate(webPath), len(w.api.tokens))
 		}
 
 		w.api.faults["GET deployments"], w.api.retryAfter = http.StatusTooManyRequests, "42"
 		start := time.Now()
-		if w.pass(); time.Since(start) != 42*time.Second {
+		w.pass()
+		if time.Since(start) != 42*time.Second {
 			t.Errorf("the next request came after %v", time.Since(start))
 		}
 	})

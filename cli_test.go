@@ -218,11 +218,15 @@ func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr stri
 	for range 3 {
 		var outBuf, errBuf bytes.Buffer
 		cmd := s.command(args...)
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &outBuf, &errBuf
+		cmd.Stdin = strings.NewReader(stdin)
+		cmd.Stdout = &outBuf
+		cmd.Stderr = &errBuf
 		if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 			s.tb.Fatal(err)
 		}
-		code, stdout, stderr = cmd.ProcessState.ExitCode(), outBuf.String(), errBuf.String()
+		code = cmd.ProcessState.ExitCode()
+		stdout = outBuf.String()
+		stderr = errBuf.String()
 		if !strings.Contains(stderr, "timeout awaiting response headers") {
 			break
 		}
@@ -310,7 +314,9 @@ func (s *shell) runInTerminalWithStdin(stdin io.Reader, reply func(printed strin
 	defer ptmx.Close()
 	s.ptmx = ptmx
 	cmd := s.command(args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
+	cmd.Stdin = tty
+	cmd.Stdout = tty
+	cmd.Stderr = tty
 	if stdin != nil {
 		cmd.Stdin = stdin
 	}
@@ -547,7 +553,9 @@ func loadTimeCases(t *testing.T) (cases []timeCase) {
 			t.Fatalf("%q: want three columns", line)
 		}
 		tc := base
-		tc.Words, tc.past, tc.future = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
+		tc.Words = strings.TrimSpace(columns[0])
+		tc.past = strings.TrimSpace(columns[1])
+		tc.future = strings.TrimSpace(columns[2])
 		cases = append(cases, tc)
 	}
 	return cases

@@ -406,7 +406,9 @@ func (c *cli) loadRevertedValues(ctx context.Context, pattern string) (all []rev
 // keys that this removal changes. Otherwise it is canceled, but only if it does nothing else.
 func (m *removal) planReverts(reverts []revertedValues) {
 	for _, revert := range reverts {
-		due, certain, possible := 0, 0, 0
+		due := 0
+		certain := 0
+		possible := 0
 		for key, values := range revert.earlier {
 			if m.changes(revert.Namespace, key) {
 				continue

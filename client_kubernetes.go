@@ -288,7 +288,8 @@ func (k *kubeClient) getObject(ctx context.Context, n kubeName) (kubeObject, err
 func (k *kubeClient) createObject(ctx context.Context, n kubeName, annotations kubeFields, data kubeData) (kubeObject, error) {
 	body := dataFields(n.kind, nil, data)
 	body["metadata"] = kubeFields{"name": n.name, "annotations": annotations}
-	if _, isDocker := data[".dockerconfigjson"]; n.kind == kubeSecret && data.isTLS() {
+	_, isDocker := data[".dockerconfigjson"]
+	if n.kind == kubeSecret && data.isTLS() {
 		body["type"] = "kubernetes.io/tls"
 	} else if n.kind == kubeSecret && isDocker {
 		body["type"] = "kubernetes.io/dockerconfigjson"
@@ -528,7 +529,8 @@ func (k *kubeClient) listWorkloads(ctx context.Context) (all []kubeWorkload, err
 			return nil, err
 		}
 		for _, w := range workloads {
-			if w.kind = kind; w.Metadata.DeletionTimestamp.IsZero() {
+			w.kind = kind
+			if w.Metadata.DeletionTimestamp.IsZero() {
 				all = append(all, w)
 			}
 		}

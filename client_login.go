@@ -121,7 +121,9 @@ func (c *apiClient) selectServer(ctx context.Context) error {
 		return c.configure(savedLogin{URLs: []string{local.url}, Key: local.key, Certificates: saved.Certificates})
 	}
 	if len(logins) > 0 {
-		c.keySource, c.origin, c.fromLogin = loginKeySource, "from your last login", true
+		c.keySource = loginKeySource
+		c.origin = "from your last login"
+		c.fromLogin = true
 		c.ambiguous = hasOtherLogin(logins, logins[0].URLs) || skipLocal
 		if err := c.configure(logins[0]); err != nil {
 			return err

@@ -462,7 +462,9 @@ func checkResponse(resp *http.Response, base string) error {
 	hint := proxyHint(resp.Request)
 	if to, err := resp.Location(); isRedirect && err == nil {
 		to.Path, _, _ = strings.Cut(to.Path, "/api/")
-		to.RawPath, to.RawQuery, to.Fragment = "", "", ""
+		to.RawPath = ""
+		to.RawQuery = ""
+		to.Fragment = ""
 		return unreachablef("not following the redirect from %s; if Confman has moved, set CONFMAN_URL=%s%s",
 			base, to.Redacted(), hint)
 	}

@@ -132,7 +132,9 @@ func TestFirstWriteIsUsable(t *testing.T) {
 func TestClusterFormation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
-	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
+	first := c.nodes[2]
+	second := c.nodes[0]
+	third := c.nodes[1]
 	first.start()
 	eventually(t, waitTimeout, func() error {
 		code, st, err := first.status()
@@ -454,7 +456,9 @@ func (l *workload) runClient(client int) {
 
 // send performs an operation and records it. It reports whether the outcome is known.
 func (l *workload) send(op *clientOp, url string) (known bool) {
-	method, body, headers := op.method, "", []string{"X-Correlation-Id", op.id}
+	method := op.method
+	body := ""
+	headers := []string{"X-Correlation-Id", op.id}
 	if op.query == "?dry-run" {
 		method = "PUT"
 	}
@@ -517,7 +521,9 @@ func (op *clientOp) parseResponse(resp *httpResponse) error {
 		Current  struct{ Revision uint64 } // in a 412 response
 	}
 	json.Unmarshal(resp.body, &doc) // some responses have no body
-	op.status, op.value, op.revision = resp.status, doc.Value, max(doc.Revision, doc.Current.Revision)
+	op.status = resp.status
+	op.value = doc.Value
+	op.revision = max(doc.Revision, doc.Current.Revision)
 	if op.method != "GET" {
 		return nil
 	}

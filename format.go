@@ -253,7 +253,8 @@ func foreignCiphertextNotes(values map[string]string) (notes []string) {
 				names = append(names, name)
 			}
 		}
-		if slices.Sort(names); names != nil {
+		slices.Sort(names)
+		if names != nil {
 			notes = append(notes, fmt.Sprintf("still encrypted by %s, so the application would get the ciphertext: %s; "+
 				"decrypt the file first", c.tool, joinFirst(names, 10)))
 		}
@@ -309,7 +310,8 @@ func decodeText(b []byte, latin1 bool, notes *diagnostics) (string, error) {
 
 	line := 0
 	for s := range strings.Lines(text) {
-		if line++; !utf8.ValidString(s) {
+		line++
+		if !utf8.ValidString(s) {
 			break
 		}
 	}

@@ -56,7 +56,9 @@ func (m *merger) nestedID(key string) string { return m.id(nestedKey(key)) }
 // respells a key with __. For .NET, it also applies a key that leads into an item of an array, and
 // removes it from over.
 func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format string, args ...any)) error {
-	byID, byNestedID, own := groupKeys(m.values, m.id), groupKeys(m.values, m.nestedID), groupKeys(over, m.nestedID)
+	byID := groupKeys(m.values, m.id)
+	byNestedID := groupKeys(m.values, m.nestedID)
+	own := groupKeys(over, m.nestedID)
 	parsed, edited := map[string]*docNode{}, map[string]bool{} // by earlier key
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		v, id := over[key], m.nestedID(key)
@@ -160,9 +162,12 @@ func withColons(values map[string]typedValue) (written map[string]typedValue, du
 		return values, nil
 	}
 	colons := strings.NewReplacer("__", ":").Replace
-	keyByName, isDuplicate, size := map[string]string{}, map[string]bool{}, 0
+	keyByName := map[string]string{}
+	isDuplicate := map[string]bool{}
+	size := 0
 	err := walkDotnet(values, func(key, name string, _ docNode) error {
-		if size += len(name); size > maxDocumentBytes {
+		size += len(name)
+		if size > maxDocumentBytes {
 			return errDocumentTooLarge
 		}
 		name = strings.ToLower(colons(name))
@@ -294,7 +299,9 @@ func (m *merger) setInItem(holder string, at place, v layerValue, warn func(form
 	whole.parts = append(whole.storedParts(), v)
 	whole.layer = v.layer
 	if v.isSecret || isEncrypted(v.Value) {
-		whole.key, whole.isSecret, whole.isField = v.key, true, false
+		whole.key = v.key
+		whole.isSecret = true
+		whole.isField = false
 	}
 	if isEncrypted(v.Value) { // a caller that needs the plaintext must see that it is missing
 		whole.typedValue = v.typedValue

@@ -27,7 +27,9 @@ func TestExpandMatchesParsers(t *testing.T) {
 	}
 	neither := []string{"$FULL/", "$$/", "$(date)", "${FULL:+x}"}
 
-	file, lines, likeCompose := "EMPTY=\nFULL=full\n", map[string]string{}, map[string]bool{}
+	file := "EMPTY=\nFULL=full\n"
+	lines := map[string]string{}
+	likeCompose := map[string]bool{}
 	for group := range rounds(300, 2000) { // of three lines, which can each refer to the one before
 		fragments := common
 		if group%3 > 0 {
@@ -40,7 +42,9 @@ func TestExpandMatchesParsers(t *testing.T) {
 		for i := range 3 {
 			name, quote := fmt.Sprintf("V%d_%d", group, i), []string{"", `"`}[r.IntN(2)]
 			value := strings.ReplaceAll(randomText(r, fragments, 4), "{@", "{"+previous)
-			lines[name], likeCompose[name], previous = quote+value+quote, group%3 < 2, name
+			lines[name] = quote + value + quote
+			likeCompose[name] = group%3 < 2
+			previous = name
 			file += name + "=" + lines[name] + "\n"
 		}
 	}

@@ -145,7 +145,8 @@ func parseJSON(text string, document int) (docNode, error) {
 func (n *docNode) dropCommentFields() (notes []string) {
 	count := len(n.children)
 	n.children = slices.DeleteFunc(n.children, func(child docNode) bool { return strings.HasPrefix(child.name, "//") })
-	if count -= len(n.children); count == 0 {
+	count -= len(n.children)
+	if count == 0 {
 		return nil
 	}
 	if count == 1 {
@@ -156,7 +157,9 @@ func (n *docNode) dropCommentFields() (notes []string) {
 
 // checkJSONLimits limits nesting and size before hujson, which has no limits, sees the text.
 func checkJSONLimits(text string) error {
-	line, depth, values := 1, 0, 0
+	line := 1
+	depth := 0
+	values := 0
 	end := "" // closes the current string or comment
 	for i := 0; i < len(text); i++ {
 		c, rest := text[i], text[i:]
@@ -237,7 +240,8 @@ func (r *jsonReader) parse(b []byte, depth int) (docNode, error) {
 
 // read reads the next value, in which at most maxDepth containers may be open.
 func (r *jsonReader) read(d *jsontext.Decoder, maxDepth int) (n docNode, err error) {
-	if r.room--; r.room < 0 {
+	r.room--
+	if r.room < 0 {
 		return n, errDocumentTooLarge
 	}
 	switch d.PeekKind() {

@@ -42,7 +42,9 @@ func groupKeys[V any](values map[string]V, id func(string) string) map[string][]
 // respell returns, for each key of over that base spells differently, the key of base. An exact
 // match comes first. It is a conflict if a key could mean two, or two keys could mean one.
 func respell[V any](base, over map[string]V, id func(string) string) (map[string]string, error) {
-	spellings, claimed, candidates := map[string]string{}, map[string]string{}, groupKeys(base, id)
+	spellings := map[string]string{}
+	claimed := map[string]string{}
+	candidates := groupKeys(base, id)
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		if _, exact := base[key]; exact {
 			continue
@@ -140,7 +142,9 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	}
 	maps.Copy(replacedBy, m.removeLists(over))
 
-	findRival, findSection, changed := m.rivalFinder(), m.sectionFinder(), slices.Collect(maps.Keys(replacedBy))
+	findRival := m.rivalFinder()
+	findSection := m.sectionFinder()
+	changed := slices.Collect(maps.Keys(replacedBy))
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		v, target := over[key], cmp.Or(spellings[key], key)
 		if old, ok := before[target]; ok {
@@ -182,7 +186,9 @@ const msgStaysString = "%s stays a string, although it overrides a value of type
 // rivalFinder returns a function that finds the current key which a new one seems meant to
 // override, or "". Among variables, such a key may be overridden, so "confman get" hides it.
 func (m *merger) rivalFinder() func(key string) (rival, advice string) {
-	byID, similar, byVariable := groupKeys(m.values, m.id), groupKeys(m.values, looseID), groupKeys(m.values, envName)
+	byID := groupKeys(m.values, m.id)
+	similar := groupKeys(m.values, looseID)
+	byVariable := groupKeys(m.values, envName)
 	byDotnetID := groupKeys(m.values, dotnetID)
 	return func(key string) (string, string) {
 		for _, other := range slices.Concat(similar[looseID(key)], byVariable[envName(key)], byDotnetID[dotnetID(key)]) {
@@ -277,7 +283,9 @@ func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) 
 		delete(values, key)
 		for i, child := range n.children {
 			field := v
-			field.typedValue, field.isField, field.order = child.value(), true, append(slices.Clip(v.order), i)
+			field.typedValue = child.value()
+			field.isField = true
+			field.order = append(slices.Clip(v.order), i)
 			values[key+"/"+escapeField.Replace(child.name)] = field
 		}
 		opened = true
@@ -288,7 +296,9 @@ func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) 
 // removeRelatives removes the ancestors and descendants of the keys of over. It returns the key
 // that replaces each.
 func (m *merger) removeRelatives(over map[string]layerValue) map[string]string {
-	replacedBy, parents, byID := map[string]string{}, m.parentKeys(over), groupKeys(over, m.id)
+	replacedBy := map[string]string{}
+	parents := m.parentKeys(over)
+	byID := groupKeys(over, m.id)
 	for key := range m.values {
 		by := parents[m.id(key)]
 		for parent := range keyAncestors(key) {
@@ -333,11 +343,13 @@ func (m *merger) removeLists(over map[string]layerValue) map[string]string {
 	replacers := map[string]string{} // by list
 	restarts := map[string]bool{}    // the lists of which over has the first item
 	for _, key := range slices.Sorted(maps.Keys(over)) {
-		if v := over[key]; indexes[m.id(key)] != nil {
+		v := over[key]
+		if indexes[m.id(key)] != nil {
 			if v.Type == "string" && jsontext.Value(v.Value).Kind() == '[' {
 				v.takeType(typedValue{"[]", "json"})
 			}
-			if over[key], replacers[m.id(key)] = v, key; v.jsonKind() == '[' {
+			over[key], replacers[m.id(key)] = v, key
+			if v.jsonKind() == '[' {
 				replacers[m.id(key)] = ""
 			}
 		}

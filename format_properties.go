@@ -92,7 +92,8 @@ func splitProperties(text string) (documents [][]setting, err error) {
 			logical = logical[:len(logical)-1]
 			continue
 		}
-		if count++; count > maxFileValues {
+		count++
+		if count > maxFileValues {
 			return nil, errTooManyValues
 		}
 		s, err := parseProperty(string(logical), start)

@@ -450,7 +450,8 @@ func TestDocumentGate(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	rec := httptest.NewRecorder()
-	if s.ServeHTTP(rec, newAdminRequest(ctx, "/api/v1/config/large?stale&format=yaml")); rec.Code == 200 {
+	s.ServeHTTP(rec, newAdminRequest(ctx, "/api/v1/config/large?stale&format=yaml"))
+	if rec.Code == 200 {
 		t.Error("a large export did not wait for its turn")
 	}
 }
@@ -584,7 +585,8 @@ func TestRenderDocumentErrors(t *testing.T) {
 	}
 
 	w := docWriter{limit: 1}
-	if w.write("ab"); !errors.Is(w.err, errTooLarge) {
+	w.write("ab")
+	if !errors.Is(w.err, errTooLarge) {
 		t.Errorf("writing past the limit: got %v", w.err)
 	}
 }
@@ -612,7 +614,8 @@ func randomDocument(r *rand.Rand, f fileFormat) docNode {
 			}
 			for range r.IntN(4) {
 				child := random(depth + 1)
-				if child.name = randomText(r, awkwardText, 2); !seen[child.name] {
+				child.name = randomText(r, awkwardText, 2)
+				if !seen[child.name] {
 					n.children, seen[child.name] = append(n.children, child), true
 				}
 			}

@@ -121,7 +121,8 @@ func (r *tomlReader) add(parent *tomlEntry, name string, origin tomlOrigin) (*to
 	if origin != tomlValue && e.depth > maxJSONDepth {
 		return nil, depthError(r.line)
 	}
-	if r.entries++; r.entries > maxFileValues {
+	r.entries++
+	if r.entries > maxFileValues {
 		return nil, errTooManyValues
 	}
 	parent.children, r.byName[tomlName{parent, name}] = append(parent.children, e), e

@@ -358,7 +358,10 @@ var (
 func yamlNumber(text string) string {
 	text = strings.ReplaceAll(text, "_", "")
 	if m := yamlDecimal.FindStringSubmatch(text); m != nil && m[2]+strings.TrimPrefix(m[3], ".") != "" {
-		sign, whole, fraction, exponent := m[1], cmp.Or(m[2], "0"), m[3], m[4]
+		sign := m[1]
+		whole := cmp.Or(m[2], "0")
+		fraction := m[3]
+		exponent := m[4]
 		if fraction == "." {
 			fraction = ".0"
 		}
@@ -421,7 +424,9 @@ func yamlFloat(number string) string {
 	if i < 0 {
 		return number
 	}
-	mantissa, e, exponent := number[:i], number[i:i+1], number[i+1:]
+	mantissa := number[:i]
+	e := number[i : i+1]
+	exponent := number[i+1:]
 	if !strings.Contains(mantissa, ".") {
 		mantissa += ".0"
 	}

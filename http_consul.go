@@ -251,7 +251,8 @@ func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
 			c.markRead(n.Path)
 		}
 	}
-	if c.unchanged = res.unchanged; res.unchanged && !last {
+	c.unchanged = res.unchanged
+	if res.unchanged && !last {
 		return false, nil
 	}
 

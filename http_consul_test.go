@@ -269,7 +269,9 @@ func TestConsulBlockingQuery(t *testing.T) {
 			return index
 		}
 		a, listIndex := indexOf("/a"), indexOf("/p?recurse")
-		key, prefix, none := block("/a", a), block("/p?recurse", listIndex), block("/later", indexOf("/later"))
+		key := block("/a", a)
+		prefix := block("/p?recurse", listIndex)
+		none := block("/later", indexOf("/later"))
 		if e := c.nodes[0].get(t, ns, "a"); e.Revision != a {
 			t.Errorf("got index %d, want the key's revision %d", a, e.Revision)
 		}

@@ -142,7 +142,8 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 	keys, names := map[string]string{}, slices.Sorted(maps.Keys(f.values))
 	listed := map[string]typedValue{}
 	for _, name := range names {
-		if keys[name] = name; f.format == formatEnv {
+		keys[name] = name
+		if f.format == formatEnv {
 			if keys[name], err = variables.resolve(name); err != nil {
 				return nil, nil, errConflict.quotef("%v", err)
 			}
@@ -184,7 +185,9 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 	if out.keys, out.notes, err = f.resolveNames(stored, prune); err != nil {
 		return out, err
 	}
-	out.values, out.asWritten, out.notes = map[string]typedValue{}, map[string]typedValue{}, slices.Concat(f.notes, out.notes)
+	out.values = map[string]typedValue{}
+	out.asWritten = map[string]typedValue{}
+	out.notes = slices.Concat(f.notes, out.notes)
 	nameOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
 		key, v := out.keys[name], f.values[name]
@@ -203,7 +206,8 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 		} else if ok {
 			continue
 		}
-		if old := stored[key]; v.Type == "" {
+		old := stored[key]
+		if v.Type == "" {
 			var note string
 			v.Type, note = inheritType(key, old, v.Value)
 			if f.verbatim {

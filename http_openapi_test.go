@@ -395,7 +395,8 @@ func TestOpenAPIValidator(t *testing.T) {
 	const entry, ready, unknown = "/api/v1/config/app/%6b?stale", "/health/ready", "/nowhere"
 	header := func(name, value string) func(*httpResponse) {
 		return func(resp *httpResponse) {
-			if resp.header.Del(name); value != "" {
+			resp.header.Del(name)
+			if value != "" {
 				resp.header.Set(name, value)
 			}
 		}

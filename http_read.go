@@ -595,7 +595,8 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) (found b
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
 		if query.matches(text, prefix, e.Key) {
 			item := marshalInTx(searchMatch{*e, comment})
-			if found = true; !p.add(string(r.key), item) {
+			found = true
+			if !p.add(string(r.key), item) {
 				break
 			}
 		}

@@ -79,7 +79,8 @@ func doWith(c *http.Client, method, url, key, body string, headers ...string) (*
 		req.Header.Set("X-API-Key", key)
 	}
 	for pair := range slices.Chunk(headers, 2) {
-		if req.Header.Set(pair[0], pair[1]); pair[0] == "Host" {
+		req.Header.Set(pair[0], pair[1])
+		if pair[0] == "Host" {
 			req.Host = pair[1]
 		}
 	}
@@ -601,7 +602,8 @@ func startRequest(s *server, path string, headers ...string) *fakeClient {
 		defer close(l.done)
 		defer func() {
 			p := recover()
-			if l.aborted = p == http.ErrAbortHandler; p != nil && !l.aborted {
+			l.aborted = p == http.ErrAbortHandler
+			if p != nil && !l.aborted {
 				panic(p)
 			}
 		}()

@@ -101,7 +101,8 @@ func TestRequestLog(t *testing.T) {
 	handlerTaking := func(d time.Duration, err error) func(http.ResponseWriter, *http.Request) {
 		return func(w http.ResponseWriter, r *http.Request) {
 			s.handle(w, r, func(c *request) error {
-				if c.start = c.start.Add(-d); err != nil {
+				c.start = c.start.Add(-d)
+				if err != nil {
 					return err
 				}
 				return c.sendText("")
@@ -544,7 +545,8 @@ func (s *script) run(sc *scriptCase) (diffs []string) {
 			return fmt.Errorf("line %d: %v", sc.line, got)
 		}
 		captured := map[string]string{}
-		if diffs = s.compare(sc, got, captured); sc.slug != "raw" {
+		diffs = s.compare(sc, got, captured)
+		if sc.slug != "raw" {
 			diffs = append(diffs, s.checkInvariants(req, got)...)
 		}
 		maps.Copy(s.vars, captured)
@@ -561,7 +563,11 @@ func (s *script) expand(line string) (string, error) {
 	var failed error
 	out := expansion.ReplaceAllStringFunc(line, func(x string) string {
 		m := expansion.FindStringSubmatch(x)
-		name, plus, times, text, escape := m[1], m[2], m[3], m[4], m[5]
+		name := m[1]
+		plus := m[2]
+		times := m[3]
+		text := m[4]
+		escape := m[5]
 		switch {
 		case escape != "":
 			v, err := strconv.Unquote(`"` + escape + `"`)
@@ -649,7 +655,9 @@ func (s *script) compare(sc *scriptCase, got *httpResponse, captured map[string]
 			continue
 		}
 		f := expectLine.FindStringSubmatch(line)
-		name, op, want := f[1], f[2], f[3]
+		name := f[1]
+		op := f[2]
+		want := f[3]
 		values, present := got.header[http.CanonicalHeaderKey(name)]
 		switch actual := strings.Join(values, ", "); {
 		case want == "<absent>":

@@ -709,7 +709,9 @@ func keepReporting(t *testing.T, n *node, key, ns string, report programReport) 
 // TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
 func TestConsoleAccessibility(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop-production" // isolated, to keep the pages small
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0] // isolated, to keep the pages small
+	ns := "shop-production"
 	dir := t.TempDir()
 	installTool(t, dir, "npm", "install", "axe-core@4.14.1")
 	n.patch(t, "shop.rules", `{"RULES_FOR":"shop-*","a/one":"1..9"}`)
@@ -775,7 +777,9 @@ func TestConsoleAccessibility(t *testing.T) {
 func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), consoleCluster(t)
-	n, dev, prod := c.nodes[0], "console-keyboard-dev", "console-keyboard-prod"
+	n := c.nodes[0]
+	dev := "console-keyboard-dev"
+	prod := "console-keyboard-prod"
 	n.patch(t, dev, `{"a/one":"alpha","a/two":"","b":"beta","c":"gamma-ray"}`)
 	n.patch(t, prod, `{"a/one":"alpha"}`)
 	p := b.openSignedIn(n, adminKey, "")

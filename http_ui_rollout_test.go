@@ -14,7 +14,9 @@ import (
 // TestConsoleShowsRollout follows a good and a bad change in a tab that has saved neither.
 func TestConsoleShowsRollout(t *testing.T) {
 	t.Parallel()
-	b, c, ns := openBrowser(t), startConsoleCluster(t, 1), "shop-production" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	c := startConsoleCluster(t, 1) // isolated, because every page shows a failure
+	ns := "shop-production"
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, n.addKey(t, "shop", "app", ns), n)
@@ -134,7 +136,9 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 // offer to restore it follows the validation rules.
 func TestConsoleDeletedLayer(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	ns := "shop"
 	n.put(t, ns, "LEVEL", "1")
 	startRolling(t, n.addKey(t, ns, "app", ns), n, ns)
 	n.waitForRollout(t, ns, rolloutComplete, 1)

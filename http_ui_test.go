@@ -249,7 +249,9 @@ func TestConsoleMatrix(t *testing.T) {
 // are saved as one revision with their types.
 func TestConsoleEditors(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), consoleCluster(t).leader(), "console-ruled"
+	b := openBrowser(t)
+	n := consoleCluster(t).leader()
+	ns := "console-ruled"
 	n.patch(t, ns, `{"db/pool":20,"DEBUG":"false","LEVEL":"info","NAME":"abc","BIG":1,"JSON":{"a":1}}`)
 	n.request(t, "PUT", keyPath(ns, "FILE")+"?raw&type=yaml", "a: 1\n")
 	n.patch(t, "console.rules", `{"RULES_FOR":"console-ruled","DB_POOL":"1..100","DEBUG":"true|false","LEVEL":"debug|info|warn","NAME":"[a-z]+"}`)
@@ -680,7 +682,9 @@ func TestConsoleRollingGroups(t *testing.T) {
 // nowhere.
 func TestConsoleLockedOut(t *testing.T) {
 	t.Parallel()
-	b, c, ns := openBrowser(t), startConsoleCluster(t, 1), "shop" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	c := startConsoleCluster(t, 1) // isolated, because every page shows a failure
+	ns := "shop"
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
 	key := c.putAPIKey("old", `{"role":"reader","namespaces":["shop"]}`)
@@ -736,7 +740,9 @@ func TestConsoleLockedOut(t *testing.T) {
 // TestConsoleWatches sends the reports of two instances, to check the watch on each saved change.
 func TestConsoleWatches(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "shop" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	ns := "shop"
 	n.patch(t, ns, `{"A":"good","B":"good"}`)
 	latest := func() uint64 { return n.lastEvent(t, ns).Revision }
 	var senders []func(programReport)
@@ -1009,7 +1015,9 @@ func TestConsoleSearch(t *testing.T) {
 // TestConsoleCommonTasks imports, renames, copies and deletes settings.
 func TestConsoleCommonTasks(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), consoleCluster(t).nodes[0], "console-tasks"
+	b := openBrowser(t)
+	n := consoleCluster(t).nodes[0]
+	ns := "console-tasks"
 	for _, width := range []int{1280, 390} {
 		ns := fmt.Sprint(ns, width)
 		p := b.openAtWidth(n, adminKey, "", width)
@@ -1125,7 +1133,10 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.click("Create")
 	p.waitText("Copy it now")
 	blocks := strings.Split(p.evalString(`[...document.querySelectorAll('#dialog pre')].map(e => e.innerText).join('|')`), "|")
-	key, link, share, run := blocks[0], blocks[1], blocks[2], blocks[5]
+	key := blocks[0]
+	link := blocks[1]
+	share := blocks[2]
+	run := blocks[5]
 	c.waitKeyKnown(key, true)
 	expiry := checkPolicy(`admin ["shop-*"] ["common"]`)
 	if days := time.Until(expiry).Hours() / 24; days < 89 || days > 90 {
@@ -1320,7 +1331,9 @@ func TestConsoleTypes(t *testing.T) {
 // filters find any spelling, and that folders with one child are joined.
 func TestConsoleSpellings(t *testing.T) {
 	t.Parallel()
-	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-spelled"
+	b := openBrowser(t)
+	n := consoleCluster(t).nodes[0]
+	service := "console-spelled"
 	ns := service + "-uat"
 	n.patch(t, ns, `{"management/endpoints/web/include":"*","server/port":80,"server/ssl/on":true,
 		"spring/datasource/pool/max":9,"spring/datasource/pool/min":1}`)
@@ -1360,7 +1373,9 @@ func TestConsoleSpellings(t *testing.T) {
 // that it can be filtered by actor.
 func TestConsoleUndone(t *testing.T) {
 	t.Parallel()
-	b, c, ns := openBrowser(t), consoleCluster(t), "console-undone"
+	b := openBrowser(t)
+	c := consoleCluster(t)
+	ns := "console-undone"
 	n := c.nodes[0]
 	p := b.openSignedIn(n, adminKey, "")
 	patch := func(body string) uint64 {
@@ -1625,7 +1640,9 @@ func TestConsoleKeepsQuiet(t *testing.T) {
 // file.
 func TestConsoleEnvSecrets(t *testing.T) {
 	t.Parallel()
-	b, n, service := openBrowser(t), consoleCluster(t).nodes[0], "console-env"
+	b := openBrowser(t)
+	n := consoleCluster(t).nodes[0]
+	service := "console-env"
 	dev, prod := service+"-dev", service+"-prod"
 	s := newShell(t, adminKey, n)
 	recipients := `"AGE_RECIPIENTS":"` + s.newAgeKey("age.key") + `"`
@@ -1784,7 +1801,9 @@ func TestConsolePromotion(t *testing.T) {
 // TestConsoleApplications checks that every tab shows a failed rollout, wherever it was started.
 func TestConsoleApplications(t *testing.T) {
 	t.Parallel()
-	b, c, service := openBrowser(t), startConsoleCluster(t, 3), "console-apps" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	c := startConsoleCluster(t, 3) // isolated, because every page shows a failure
+	service := "console-apps"
 	n, ns := c.nodes[0], service+"-prod"
 	n.put(t, service+"-dev", "LEVEL", "1")
 	n.put(t, ns, "LEVEL", "1")
@@ -1817,7 +1836,9 @@ func TestConsoleApplications(t *testing.T) {
 // restarts nothing is awaited after a save.
 func TestConsoleSyncedObjects(t *testing.T) {
 	t.Parallel()
-	b, n, service := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "console-sync" // isolated, because every page shows a failure
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	service := "console-sync"
 	ns, prod := service+"-dev", service+"-prod"
 	n.put(t, ns, "LEVEL", "1")
 	n.put(t, prod, "LEVEL", "0")
@@ -1845,7 +1866,9 @@ func TestConsoleSyncedObjects(t *testing.T) {
 	p.waitText(fmt.Sprintf("@%d. Applies on next start: secret/db@shop", db.Revision), "#toast")
 
 	save("3", "15 min")
-	db.State, db.Seen, db.Reason = stateFailed, latest(), "not owned by sync"
+	db.State = stateFailed
+	db.Seen = latest()
+	db.Reason = "not owned by sync"
 	report(db)
 	p.waitText("secret/db@shop failed: not owned by sync. It was rolled back in", "#outcomes")
 	p.waitValue("2")
@@ -1871,7 +1894,9 @@ func TestConsoleSyncedObjects(t *testing.T) {
 // files.
 func TestConsoleImportExport(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), consoleCluster(t).nodes[0], "console-files"
+	b := openBrowser(t)
+	n := consoleCluster(t).nodes[0]
+	ns := "console-files"
 	n.patch(t, ns, `{"big":12345678901234567890,"db/list":[1,2],"db/text":"a\"b","on":true}`)
 	p := b.openSignedIn(n, adminKey, "")
 	p.allowErrors("400")
@@ -1967,7 +1992,9 @@ func TestConsoleImportExport(t *testing.T) {
 // never displays a secret or replaces one with plaintext.
 func TestConsoleSecrets(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), startConsoleCluster(t, 1).nodes[0], "vault" // isolated, because it uses confman.names
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	ns := "vault"
 	s := newShell(t, adminKey, n)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/DB_PASSWORD")
 	p.allowErrors("409", "412")
@@ -2131,7 +2158,9 @@ func TestConsoleSecrets(t *testing.T) {
 func TestConsoleRoles(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), consoleCluster(t)
-	n, dev, prod := c.nodes[0], "console-roles-dev", "console-roles-prod"
+	n := c.nodes[0]
+	dev := "console-roles-dev"
+	prod := "console-roles-prod"
 	n.patch(t, dev, `{"a":true}`)
 	n.patch(t, dev, `{"a":false}`)
 	n.put(t, prod, "a", "1")
@@ -2172,7 +2201,9 @@ func TestConsoleRoles(t *testing.T) {
 func TestConsoleLiveUpdates(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), consoleCluster(t)
-	n, other, ns := c.nodes[0], c.nodes[1], "console-watches"
+	n := c.nodes[0]
+	other := c.nodes[1]
+	ns := "console-watches"
 	n.patch(t, ns, `{"a":"1","b":"1"}`)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/b")
 	other.put(t, ns, "c/new", "fresh")
@@ -2307,7 +2338,9 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 // altered, nor lost.
 func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	t.Parallel()
-	b, n, ns := openBrowser(t), consoleCluster(t).leader(), "console-odd"
+	b := openBrowser(t)
+	n := consoleCluster(t).leader()
+	ns := "console-odd"
 	s := newShell(t, adminKey, n)
 	n.patch(t, ns, `{"text":"]] is not JSON, and too long to show inline","json":[],"db":[],"late":"1"}`)
 	n.put(t, ns, recipientsKey, s.newAgeKey("age.key"))

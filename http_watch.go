@@ -294,7 +294,8 @@ func (es *eventStream) run(changed subscription) error {
 			return err
 		}
 		if len(chunk) > 0 {
-			if c.setRevision(es.last.Rev); c.logsRead(http.StatusOK) {
+			c.setRevision(es.last.Rev)
+			if c.logsRead(http.StatusOK) {
 				c.logRequest(slog.LevelInfo, http.StatusOK, nil)
 			}
 			if err := es.send(chunk); err != nil {

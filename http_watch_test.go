@@ -163,7 +163,8 @@ func TestLongPoll(t *testing.T) {
 				if c != nil {
 					ts.apply(c)
 				}
-				if synctest.Wait(); client.isDone() {
+				synctest.Wait()
+				if client.isDone() {
 					t.Errorf("%s: after %d unrelated changes: got %v, want no response yet", tc.name, i, client.response())
 				}
 			}
@@ -382,7 +383,8 @@ func TestLongPollAcrossNodes(t *testing.T) {
 					t.Errorf("%s on %s after revision %d: got %v, %v, want a newer revision", path, n.id, seen, resp, err)
 					return
 				}
-				if seen = rev; strings.Contains(string(resp.body), `"last"`) {
+				seen = rev
+				if strings.Contains(string(resp.body), `"last"`) {
 					return
 				}
 			}

@@ -401,7 +401,8 @@ func TestManualLinks(t *testing.T) {
 	linked := map[string]bool{}
 	check := func(file, dir, link string) {
 		path, anchor, _ := strings.Cut(link, "#")
-		if path = filepath.Join(dir, path); strings.HasPrefix(link, "#") {
+		path = filepath.Join(dir, path)
+		if strings.HasPrefix(link, "#") {
 			path = file
 		}
 		linked[path] = true

@@ -380,7 +380,9 @@ func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 
 	var members []any
 	for i := range size {
-		id, api, raft := fmt.Sprintf("node%d", i+1), freePort(tb), freePort(tb)
+		id := fmt.Sprintf("node%d", i+1)
+		api := freePort(tb)
+		raft := freePort(tb)
 		members = append(members, map[string]any{"Id": id, "Address": "127.0.0.1", "ApiPort": api, "RaftPort": raft})
 		c.nodes = append(c.nodes, &node{
 			tb:   tb,
@@ -883,7 +885,9 @@ func (n *node) start() {
 		n.tb.Fatal(err)
 	}
 	gone := make(chan struct{})
-	n.cmd, n.exited, n.paused = cmd, gone, false
+	n.cmd = cmd
+	n.exited = gone
+	n.paused = false
 	go func() {
 		n.exitErr = cmd.Wait()
 		close(gone)
@@ -1047,7 +1051,8 @@ func checkHashChain(events []eventDoc, status readyDoc) error {
 	}
 	index := 0
 	for _, e := range events {
-		if index++; e.Revision != last.Revision {
+		index++
+		if e.Revision != last.Revision {
 			index = 0
 			// Restoring a backup skips revisions.
 			if e.Revision != last.Revision+1 && (e.Action != "store.restore" || e.Revision < last.Revision) {

@@ -190,7 +190,8 @@ func TestLongAuditLog(t *testing.T) {
 	getWhileTrimming := func(path string, rev uint64) *httpResponse {
 		calls := 0
 		return serveGetContext(t, s, errHookContext{t.Context(), func() {
-			if calls++; calls == 1 {
+			calls++
+			if calls == 1 {
 				w.apply(w.trimCommand(rev))
 			}
 		}}, path+"&stale")

@@ -388,7 +388,8 @@ func TestManualSlack(t *testing.T) {
 		}
 		cmd.Env = append(os.Environ(), "SLACK_URL="+webhook.URL+path)
 		cmd.Stdin = strings.NewReader(`{"actor":"ana","action":"config.set","namespace":"web","key":"A","comment":"a \"b\""}`)
-		if cmd.Run(); cmd.ProcessState.ExitCode() != want {
+		cmd.Run()
+		if cmd.ProcessState.ExitCode() != want {
 			t.Errorf("%s: got %v, want exit status %d", path, cmd.ProcessState, want)
 		}
 	}

@@ -167,7 +167,8 @@ func prepareReverts(b *testing.B, size int) func() time.Duration {
 		})
 		var times []time.Time
 		for _, e := range n.auditLog(b, "web") {
-			if at, _ := time.Parse(time.RFC3339, e.Timestamp); e.Actor == "confman" {
+			at, _ := time.Parse(time.RFC3339, e.Timestamp)
+			if e.Actor == "confman" {
 				times = append(times, at)
 			}
 		}

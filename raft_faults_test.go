@@ -858,7 +858,9 @@ func TestHistoryOnAllNodes(t *testing.T) {
 		m := pastState{responses: map[string]string{}}
 		for _, ns := range []string{"a", "b"} {
 			resp := leader.request(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
-			m.responses[ns], m.rev, m.time = string(resp.body), resp.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
+			m.responses[ns] = string(resp.body)
+			m.rev = resp.header.Get("Confman-Revision")
+			m.time = time.Now().Format(time.RFC3339Nano)
 		}
 		states = append(states, m)
 	}
@@ -1141,7 +1143,8 @@ func TestLateAcknowledgements(t *testing.T) {
 			t.Fatal(err)
 		}
 		var got entryDoc
-		if json.Unmarshal(resp.body, &got); resp.status != http.StatusServiceUnavailable && got != want {
+		json.Unmarshal(resp.body, &got)
+		if resp.status != http.StatusServiceUnavailable && got != want {
 			t.Errorf("?consistent: got %v, want %+v or 503", resp, want)
 		}
 	}

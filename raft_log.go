@@ -436,7 +436,9 @@ func (f raftFiles) verify() error {
 
 	_, termErr := f.logs.GetUint64([]byte("CurrentTerm"))
 	_, voteErr := f.logs.GetUint64([]byte("LastVoteTerm"))
-	isEmpty, hasTerm, hasVote := max(last, snapshot.Index) == 0, termErr == nil, voteErr == nil
+	isEmpty := max(last, snapshot.Index) == 0
+	hasTerm := termErr == nil
+	hasVote := voteErr == nil
 	if !isEmpty && !hasTerm {
 		return f.incomplete("the Raft term is missing (%w)", termErr)
 	}

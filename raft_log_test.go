@@ -175,7 +175,9 @@ func TestCrashDuringVote(t *testing.T) {
 
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger = "c", hclog.NewNullLogger()
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
+	conf.HeartbeatTimeout = time.Hour
+	conf.ElectionTimeout = time.Hour
+	conf.LeaderLeaseTimeout = time.Hour
 	_, trans := raft.NewInmemTransport("c")
 	snaps := raft.NewInmemSnapshotStore()
 	all := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}, {ID: "c", Address: "c"}}}
@@ -238,7 +240,10 @@ func TestCorruptRaftLog(t *testing.T) {
 	for i := range 100 {
 		n.put(t, "app", fmt.Sprint("k", i%30), fmt.Sprint("value ", i))
 	}
-	entries, events, log, data := n.entriesByKey(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
+	entries := n.entriesByKey(t, "app")
+	events := n.auditLog(t, "app")
+	log := n.log
+	data := n.data + ".whole"
 	n.stop()
 	if err := os.Rename(n.data, data); err != nil {
 		t.Fatal(err)
@@ -286,7 +291,8 @@ func TestCorruptRaftLog(t *testing.T) {
 			}
 		}
 		line = n.waitForFailure(t)
-		if mustContain(t, line, n.data, "; "); strings.Contains(n.logOutput(), "goroutine ") {
+		mustContain(t, line, n.data, "; ")
+		if strings.Contains(n.logOutput(), "goroutine ") {
 			t.Errorf("%s: the node printed a stack trace: %.2000s", name, n.logOutput())
 		}
 		return line

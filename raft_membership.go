@@ -238,7 +238,9 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 // at a time, and only on the leader. raft.AddNonvoter also updates the address of an existing
 // member, and a voter keeps its vote.
 func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error {
-	r, id, timeout := ms.node.raft.Load(), raft.ServerID(m.Id), ms.node.cfg.requestTimeout()
+	r := ms.node.raft.Load()
+	id := raft.ServerID(m.Id)
+	timeout := ms.node.cfg.requestTimeout()
 	var future raft.Future
 	switch op {
 	case raft.AddNonvoter:
@@ -529,7 +531,8 @@ func (ms *membership) removedAt(id string) (uint64, error) {
 			}
 			action := e.field("action")
 			if (action == actionNodeAdd || action == actionNodeRemove) && e.field("key") == id {
-				if s.removedAt = 0; action == actionNodeRemove {
+				s.removedAt = 0
+				if action == actionNodeRemove {
 					s.removedAt = e.id.Rev
 				}
 				break

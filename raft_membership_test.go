@@ -349,7 +349,9 @@ func TestJoinCluster(t *testing.T) {
 func TestGrowSingleNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	one, two, three := c.nodes[0], c.nodes[1], c.nodes[2]
+	one := c.nodes[0]
+	two := c.nodes[1]
+	three := c.nodes[2]
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n == one {
 			withConfig("Cluster", "Nodes", []any{one.configEntry("127.0.0.1")})(doc)

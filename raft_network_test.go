@@ -273,12 +273,14 @@ func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 			if resp, err := r.send(); err != nil || resp.status != http.StatusCreated {
 				t.Fatalf("PUT from %s to %s: got %v, %v; want 201", from, n.id, resp, err)
 			}
-			if want[key] = seen; n == follower && secrets == nil {
+			want[key] = seen
+			if n == follower && secrets == nil {
 				want[key] = "127.0.0.1"
 			}
 		}
 	}
-	if want["node"] = "192.0.2.66"; secrets == nil {
+	want["node"] = "192.0.2.66"
+	if secrets == nil {
 		want["node"] = "127.0.0.1"
 	}
 	client := &http.Client{Transport: newPeerNetwork(t, follower.id, c.nodes, secrets...).rpcTransport.Load(), Timeout: waitTimeout}

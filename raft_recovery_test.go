@@ -159,7 +159,9 @@ func TestTamperedReplica(t *testing.T) {
 func TestJoinAfterRestore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	first, forgotten, third := c.nodes[0], c.nodes[1], c.nodes[2]
+	first := c.nodes[0]
+	forgotten := c.nodes[1]
+	third := c.nodes[2]
 	c.expectedErrors = []string{"previous cluster is still running"}
 	first.put(t, "app", "k", "in the backup")
 	backup := first.backup(t, "?consistent").file
@@ -222,7 +224,9 @@ func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.expectedErrors = []string{"previous cluster is still running"}
-	restored, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
+	restored := c.nodes[0]
+	second := c.nodes[1]
+	third := c.nodes[2]
 	second.put(t, "app", "k", "in the backup")
 	backup := second.backup(t, "?consistent").file
 	second.put(t, "app", "k", "after the backup")
@@ -485,7 +489,9 @@ func TestNodeAddressChanges(t *testing.T) {
 		}
 	}
 	writeConfigs(c.nodes...)
-	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
+	first := c.nodes[2]
+	second := c.nodes[0]
+	third := c.nodes[1]
 	first.start()
 	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting for the other nodes")
 	if resp, err := do("GET", first.url+"/health", "", ""); err != nil || resp.status != http.StatusOK {
@@ -853,7 +859,9 @@ func TestInvalidMembershipChanges(t *testing.T) {
 		}
 		return nil
 	})
-	foreign, leader, follower := other.nodes[0], c.leader(), c.nodes[1]
+	foreign := other.nodes[0]
+	leader := c.leader()
+	follower := c.nodes[1]
 	if leader == follower {
 		follower = c.nodes[2]
 	}
@@ -969,7 +977,9 @@ func TestCorruptPages(t *testing.T) {
 	}
 	outcomes := map[string]int{}
 	for round := range rounds(200, 20_000) {
-		page, st, state := leaves[rng.IntN(len(leaves))], live, "in use"
+		page := leaves[rng.IntN(len(leaves))]
+		st := live
+		state := "in use"
 		records := page + 16 + 16*int(binary.LittleEndian.Uint16(good[page+10:]))
 		offset, bit := records+rng.IntN(page+4096-records), rng.IntN(8)
 		if round%4 == 0 {

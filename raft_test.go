@@ -167,7 +167,9 @@ func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID)
 	if len(ids) == 1 {
 		timeout = 10 * time.Millisecond
 	}
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = timeout, timeout, timeout
+	conf.HeartbeatTimeout = timeout
+	conf.ElectionTimeout = timeout
+	conf.LeaderLeaseTimeout = timeout
 	var all raft.Configuration
 	for _, id := range ids {
 		all.Servers = append(all.Servers, raft.Server{ID: id, Address: raft.ServerAddress(id)})

@@ -190,7 +190,8 @@ func TestCommitNotice(t *testing.T) {
 			if err := a.AppendEntries("b", "b", takeover, new(raft.AppendEntriesResponse)); err != nil {
 				t.Fatal(err)
 			}
-			if <-done; n.store.applied().index != 3 || len(notices) > 0 {
+			<-done
+			if n.store.applied().index != 3 || len(notices) > 0 {
 				t.Errorf("a deposed leader at index %d sent %d notices, want index 3 and none", n.store.applied().index, len(notices))
 			}
 			continue

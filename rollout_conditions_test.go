@@ -99,7 +99,9 @@ func TestRolloutConditions(t *testing.T) {
 		marked = append(append(marked, insertions[i]...), source[i])
 	}
 	dir := t.TempDir()
-	mutated, overlay, exe := filepath.Join(dir, "rollout.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "test")
+	mutated := filepath.Join(dir, "rollout.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	exe := filepath.Join(dir, "test")
 	writeFile(t, mutated, string(marked)+mutationHooks)
 	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {"rollout.go": %q}}`, mutated))
 	runOrFail(t, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", exe, ".")
@@ -121,7 +123,8 @@ func TestRolloutConditions(t *testing.T) {
 			}
 			at := fset.Position(e.Pos())
 			t.Run(fmt.Sprintf("%d:%d=%t", at.Line, at.Column, value), func(t *testing.T) {
-				if t.Parallel(); passes(fmt.Sprint(i+1, value)) {
+				t.Parallel()
+				if passes(fmt.Sprint(i+1, value)) {
 					t.Errorf("no test needs %s", source[offset(e.Pos()):offset(e.End())])
 				}
 			})

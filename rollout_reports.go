@@ -223,7 +223,9 @@ func (r *programRegistry) register(ns, actor string, report programReport, limit
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.entries == nil {
-		r.entries, r.countByActor, r.textByActor = map[programKey]*programEntry{}, map[string]int{}, map[string]int{}
+		r.entries = map[programKey]*programEntry{}
+		r.countByActor = map[string]int{}
+		r.textByActor = map[string]int{}
 	}
 	r.sweep()
 	key := programKey{ns, actor, report.ID}

@@ -389,7 +389,8 @@ func TestWaitInterrupted(t *testing.T) {
 				}
 				return
 			}
-			if cmd.Wait(); cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" {
+			cmd.Wait()
+			if cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" {
 				t.Errorf("got %v, want status 1 and LEVEL restored", cmd.ProcessState)
 			}
 			_, result, _ := strings.Cut(stderr.String(), "rolling back any change, which another signal would prevent\n")
@@ -435,7 +436,8 @@ func TestWriteInterrupted(t *testing.T) {
 			svc.waitForStderr("rolling back any change")
 			respond()
 
-			if svc.cmd.Wait(); svc.cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" || len(written) != 2 {
+			svc.cmd.Wait()
+			if svc.cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" || len(written) != 2 {
 				t.Errorf("got %v after %d writes, want status 1, one change and its rollback", svc.cmd.ProcessState, len(written))
 			}
 			svc.waitForStderr("rolled back in revision")
@@ -497,8 +499,12 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := newTestStore(t, t.TempDir())
-		s, c, downUntil := newReadOnlyServer(store), new(cli), time.Now()
-		c.wait, c.urls, c.key = time.Minute, []string{"http://node1"}, adminKey
+		s := newReadOnlyServer(store)
+		c := new(cli)
+		downUntil := time.Now()
+		c.wait = time.Minute
+		c.urls = []string{"http://node1"}
+		c.key = adminKey
 		c.http = &http.Client{Transport: roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			if time.Now().Before(downUntil) {
 				return nil, syscall.ECONNREFUSED

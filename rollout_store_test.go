@@ -176,10 +176,12 @@ func TestSaveAllowance(t *testing.T) {
 	if web, api := spend("web"), spend("api"); web != 600 || api != 600 {
 		t.Errorf("got %d and %d writes at once, want 600 for each principal", web, api)
 	}
-	if now = now.Add(time.Second); spend("web") != 10 {
+	now = now.Add(time.Second)
+	if spend("web") != 10 {
 		t.Error("want 10 more writes after a second")
 	}
-	if now = now.Add(time.Hour); spend("web") != 600 {
+	now = now.Add(time.Hour)
+	if spend("web") != 600 {
 		t.Error("want no more than 600 writes after a long pause")
 	}
 }

@@ -98,7 +98,8 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 		if err != nil {
 			return // the next start tries again
 		}
-		if c.urls = uniqueStrings(c.urls, nodes); pathErr == nil { // an unwritable cache has been reported
+		c.urls = uniqueStrings(c.urls, nodes)
+		if pathErr == nil { // an unwritable cache has been reported
 			replaceFile(path, func(f *os.File) error {
 				return json.MarshalWrite(f, savedLogin{Nodes: nodes, NodesFetched: time.Now()})
 			})
@@ -166,7 +167,9 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 // prepareLayer completes a layer that was fetched or read from the cache. It sets Values to the
 // variables that the delivery needs, whether or not the allowlist lets the layer supply them.
 func (c *apiClient) prepareLayer(ref reference, l layer) layer {
-	l.ns, l.delivery, l.allowed = ref.ns, c.delivery, c.limits[ref.ns]
+	l.ns = ref.ns
+	l.delivery = c.delivery
+	l.allowed = c.limits[ref.ns]
 	if l.Entries != nil {
 		values := maps.Clone(l.Entries)
 		maps.DeleteFunc(values, func(key string, _ typedValue) bool {
@@ -571,9 +574,13 @@ func (l layer) supplied() map[string]string {
 
 // ignoredNotes describes the settings that the layer's allowlist excludes.
 func (l layer) ignoredNotes(ref reference) (notes []string) {
-	values, supplies, allows := l.Values, l.supplies, l.allowed.allows
+	values := l.Values
+	supplies := l.supplies
+	allows := l.allowed.allows
 	if l.delivery.needsKeys() {
-		values, supplies, allows = l.storedValues(), l.suppliesKey, l.allowed.allowsKey
+		values = l.storedValues()
+		supplies = l.suppliesKey
+		allows = l.allowed.allowsKey
 	}
 	var names, secrets []string
 	for _, name := range slices.Sorted(maps.Keys(values)) {

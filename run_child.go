@@ -35,7 +35,9 @@ func newCommand(command []string, env map[string]string) *exec.Cmd {
 	if errors.Is(cmd.Err, exec.ErrDot) { // honour "." in PATH, as a shell does
 		cmd.Err = nil
 	}
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	cmd.Env = environWith(env)
 	return cmd
 }

@@ -182,7 +182,8 @@ func TestExpandReasons(t *testing.T) {
 	client := clientWithFiles("conf=conf")
 	r := reloader{started: expandingLayers(client, "U = ${A:-0}; conf = c | A = 1; B = 2")}
 	current := expandingLayers(client, "U = ${B:-0}; conf = c | A = 1; B = 2")
-	if r.findStaleVariables(current, new(noticeQueue)); !strings.HasSuffix(r.stale[0], ": U") || r.stale[1] != "" {
+	r.findStaleVariables(current, new(noticeQueue))
+	if !strings.HasSuffix(r.stale[0], ": U") || r.stale[1] != "" {
 		t.Errorf("got the stale variables %q, want U in the first layer", r.stale)
 	}
 }
@@ -201,7 +202,9 @@ func TestExpandOlderCache(t *testing.T) {
 // through the deletion of that setting.
 func TestRunExpandRollsBack(t *testing.T) {
 	t.Parallel()
-	n, base, prod := sharedNode(t), "expand-base", "expand-prod"
+	n := sharedNode(t)
+	base := "expand-base"
+	prod := "expand-prod"
 	n.put(t, base, "LEVEL", "level-${NUMBER}")
 	n.put(t, prod, "NUMBER", "1")
 	n.put(t, prod, "OTHER", "1")

@@ -119,7 +119,8 @@ func TestRunFileUpdates(t *testing.T) {
 		os.Mkdir(dir, 0o700)
 		n.waitForState(t, "file-deleted", stateRunning)
 		svc.waitForStderr("conf was deleted")
-		if svc.checkFile("conf", "1"); text(t, dir+"/other") != "1" {
+		svc.checkFile("conf", "1")
+		if text(t, dir+"/other") != "1" {
 			t.Error("the file in the new directory is wrong")
 		}
 	})
@@ -149,7 +150,9 @@ func TestRunFileUpdates(t *testing.T) {
 // TestFilesFromCache checks that processes with different flags and versions can share the cache.
 func TestFilesFromCache(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
-	refs, variables, files := references{{ns: "web"}, {ns: "deleted"}}, new(apiClient), new(apiClient)
+	refs := references{{ns: "web"}, {ns: "deleted"}}
+	variables := new(apiClient)
+	files := new(apiClient)
 	if err := files.delivery.addFile("web.yaml"); err != nil {
 		t.Fatal(err)
 	}
@@ -212,7 +215,8 @@ func TestStaleVariableReasons(t *testing.T) {
 		return ls
 	}
 	r := reloader{started: with("1", "1")}
-	if r.findStaleVariables(with("2", "2"), new(noticeQueue)); !strings.HasSuffix(r.stale[0], ": INTERNAL") || !strings.HasSuffix(r.stale[1], ": TEXT") {
+	r.findStaleVariables(with("2", "2"), new(noticeQueue))
+	if !strings.HasSuffix(r.stale[0], ": INTERNAL") || !strings.HasSuffix(r.stale[1], ": TEXT") {
 		t.Errorf("got reasons %q, want one variable in each", r.stale)
 	}
 }

@@ -142,10 +142,12 @@ func (d *jobDetector) poll() {
 // withholdsChange reports whether the child is a job, which must not get the latest settings. If
 // so, it warns as soon as it can.
 func (d *jobDetector) withholdsChange() bool {
-	if d.check(); !d.isJob() {
+	d.check()
+	if !d.isJob() {
 		return false
 	}
-	if d.owesWarning = true; canPrintNotice() {
+	d.owesWarning = true
+	if canPrintNotice() {
 		d.warnMissedChange()
 	}
 	return true

@@ -287,7 +287,8 @@ func TestRunKillsDescendants(t *testing.T) {
 	}
 	<-child.exited
 	p := &application{stopSignal: syscall.SIGTERM, phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
-	if p.forward(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
+	p.forward(syscall.SIGTERM)
+	if p.phase != phaseStopping || p.killTimer != nil {
 		t.Errorf("after SIGTERM: got %+v, want phaseStopping and no kill timer", p)
 	}
 }
@@ -319,7 +320,8 @@ func TestRunAsPID1(t *testing.T) {
 	killed := s.command("run", ns, "--", "sh", "-c", "kill -KILL $$")
 	cmd := exec.Command("unshare", append(unshareFlags, killed.Args...)...)
 	cmd.Env = killed.Env
-	if cmd.Run(); cmd.ProcessState.ExitCode() != 128+9 {
+	cmd.Run()
+	if cmd.ProcessState.ExitCode() != 128+9 {
 		t.Errorf("after SIGKILL to the child: got %v, want exit status 137", cmd.ProcessState)
 	}
 }
@@ -1252,9 +1254,13 @@ func checkRollingUpdate(t *testing.T, level string, killLeader bool, healthy tim
 		return false
 	}
 
-	wantCode, wantOutput, wantStarts := 0, "4 of 4 programs up to date", []string{"1 2", "1 2", "1 2", "1 2"}
+	wantCode := 0
+	wantOutput := "4 of 4 programs up to date"
+	wantStarts := []string{"1 2", "1 2", "1 2", "1 2"}
 	if level == "sick" {
-		wantCode, wantOutput, wantStarts = 1, "HTTP status 500; rolled back in", []string{"1", "1", "1", "1 sick 1"}
+		wantCode = 1
+		wantOutput = "HTTP status 500; rolled back in"
+		wantStarts = []string{"1", "1", "1", "1 sick 1"}
 	}
 	if code != wantCode || !strings.Contains(stdout+stderr, wantOutput) {
 		t.Errorf("got status %d, %q, %q; want %d and %q", code, stdout, stderr, wantCode, wantOutput)
@@ -1273,7 +1279,9 @@ func checkRollingUpdate(t *testing.T, level string, killLeader bool, healthy tim
 func TestRunNginx(t *testing.T) {
 	t.Parallel()
 	nginx := requireTool(t, "nginx")
-	n, ns, dir := sharedNode(t), "run-nginx", t.TempDir()
+	n := sharedNode(t)
+	ns := "run-nginx"
+	dir := t.TempDir()
 	addr := fmt.Sprint("127.0.0.1:", freePort(t))
 	s := newShell(t, adminKey, n)
 	edit := func(directive string) string {

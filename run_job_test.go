@@ -86,7 +86,9 @@ func TestLastGoodOfSeveralGroups(t *testing.T) {
 		t.Error("a group with other layers has a say")
 	}
 
-	older, newer, deleted := goodPoint{revisions{1, 3}, 3}, goodPoint{revisions{1, 5}, 5}, goodPoint{revisions{1, 0}, 7}
+	older := goodPoint{revisions{1, 3}, 3}
+	newer := goodPoint{revisions{1, 5}, 5}
+	deleted := goodPoint{revisions{1, 0}, 7}
 	if !older.isOlderThan(newer) || newer.isOlderThan(older) || deleted.isOlderThan(newer) {
 		t.Error("the points are not ordered by age")
 	}

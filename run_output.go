@@ -38,7 +38,8 @@ func (d *delivery) register(f *flag.FlagSet) {
 	f.Func("file", "write the settings to `[KEY=]PATH`: all of them, in the format of its extension,\n"+
 		"or the value of KEY; repeatable", d.addFile)
 	f.Func("env", "name variables in this `style`: dotnet passes Db/Host as Db__Host", func(style string) error {
-		if d.dotnet = style == "dotnet"; !d.dotnet {
+		d.dotnet = style == "dotnet"
+		if !d.dotnet {
 			return errors.New("the only style is dotnet")
 		}
 		return nil
@@ -127,7 +128,8 @@ func (ls layers) output() output {
 	merge := func(path string, includes func(key string) bool) (values map[string]typedValue) { // "" is -env dotnet
 		byKey := mergeByKey(path == "" || isDotnetFile(path), includes)
 		m, err := byKey(ls)
-		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil && d.expand {
+		o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values))
+		if o.err == nil && d.expand {
 			o.err = ls.expand(m, byKey, path == "")
 		}
 		if o.err == nil {
@@ -150,7 +152,8 @@ func (ls layers) output() output {
 		}
 	}
 	if d.dotnet {
-		if values := merge("", func(key string) bool { return !d.hasOwnFile(key) }); o.err == nil {
+		values := merge("", func(key string) bool { return !d.hasOwnFile(key) })
+		if o.err == nil {
 			o.env, o.err = dotnetEnv(values)
 		}
 	}
@@ -203,7 +206,8 @@ func (ls layers) merge(isDotnet bool, includes func(key string) bool) (*merger, 
 func (ls layers) keyDecryptionError(merged map[string]layerValue) error {
 	errs := decryptErrors{}
 	for _, v := range merged {
-		if l := ls[v.layer]; isEncrypted(v.Value) && !v.isField {
+		l := ls[v.layer]
+		if isEncrypted(v.Value) && !v.isField {
 			errs.add(v.key, l.whyEncrypted(l.Entries[v.key].Value))
 		}
 	}
@@ -225,7 +229,9 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 // dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
 // levels.
 func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
-	env, keyByName, size := map[string]string{}, map[string]string{}, 0
+	env := map[string]string{}
+	keyByName := map[string]string{}
+	size := 0
 	return env, walkDotnet(values, func(key, name string, n docNode) error {
 		if n.isContainer() {
 			return nil
@@ -270,7 +276,8 @@ func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 		if other, taken := keyByName[name]; taken {
 			return fmt.Errorf("%s hold the same setting, which .NET rejects; delete one of them", describePair(other, key))
 		}
-		if size += len(name); size > maxDocumentBytes {
+		size += len(name)
+		if size > maxDocumentBytes {
 			return describeProblem(errDocumentTooLarge)
 		}
 		keyByName[name] = key
@@ -303,7 +310,8 @@ func (ls layers) render() (contents [][]byte, err error) {
 		switch {
 		case f.key != "":
 			v, ok := o.files[i][f.key]
-			if contents[i] = []byte(v.text()); !ok {
+			contents[i] = []byte(v.text())
+			if !ok {
 				missing = append(missing, f.key)
 			}
 		case f.isDocument():

@@ -30,7 +30,8 @@ func waitForStarts(t *testing.T, instances []*service, want ...string) {
 		for _, svc := range instances {
 			got = append(got, strings.Join(svc.readNotes(), " "))
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			return fmt.Errorf("got starts %q, want %q", got, want)
 		}
 		return nil
@@ -127,7 +128,9 @@ func TestRunRollingApp(t *testing.T) {
 // TestRunWithDeletedLayer checks that nothing loses a layer silently.
 func TestRunWithDeletedLayer(t *testing.T) {
 	t.Parallel()
-	n, base, ns := sharedNode(t), "deleted-base", "deleted-layer"
+	n := sharedNode(t)
+	base := "deleted-base"
+	ns := "deleted-layer"
 	n.put(t, base, "LEVEL", "base")
 	n.put(t, ns, "LEVEL", "own")
 	s, layers := newShell(t, adminKey, n), base+","+ns
@@ -194,7 +197,10 @@ func TestReportsAfterReplacement(t *testing.T) {
 		"queued":  func(s *supervisor) { s.isQueued = true },
 		"crashed": func(s *supervisor) { s.failures = []string{"exit status 1"} },
 		"failed its probe": func(s *supervisor) {
-			s.options.probe, s.passed.layers, s.current, s.unhealthy = &healthProbe{}, old, latest, "sick"
+			s.options.probe = &healthProbe{}
+			s.passed.layers = old
+			s.current = latest
+			s.unhealthy = "sick"
 		},
 	} {
 		s := &supervisor{}

@@ -112,7 +112,9 @@ func nudge(c chan<- struct{}) {
 
 // complete fills in the fields of a report that do not depend on the settings.
 func (w *layerWatcher) complete(report, previous programReport) programReport {
-	report.ID, report.Name, report.Since = w.id, w.name, previous.Since
+	report.ID = w.id
+	report.Name = w.name
+	report.Since = previous.Since
 	report.Reason = singleLine(report.Reason, 200)
 	if report.State != previous.State {
 		report.Since = time.Now().UTC().Truncate(time.Second)
@@ -150,7 +152,9 @@ func (w *layerWatcher) watch(ctx context.Context, client apiClient, index int, p
 	for {
 		pause := time.After(time.Second) // poll at most once a second
 		p.mu.Lock()
-		p.client, p.layer, p.started = client, last, time.Now()
+		p.client = client
+		p.layer = last
+		p.started = time.Now()
 		report := p.report
 		p.mu.Unlock()
 		next, err := client.pollLayer(ctx, ref, last, report, longPollWait)
@@ -220,7 +224,9 @@ func (p *layerPoll) sendChangedReports(ctx context.Context) {
 // sendReport delivers the current report in a poll that returns immediately.
 func (p *layerPoll) sendReport(ctx context.Context) {
 	p.mu.Lock()
-	client, layer, report := p.client, p.layer, p.report
+	client := p.client
+	layer := p.layer
+	report := p.report
 	p.mu.Unlock()
 	client.pollLayer(ctx, p.ref, layer, report, time.Millisecond)
 }
@@ -271,7 +277,9 @@ func (s *settingsState) advance() {
 
 // markCurrent records that the child has the latest settings.
 func (s *settingsState) markCurrent() {
-	s.current, s.attempted, s.failures = slices.Clone(s.latest), slices.Clone(s.latest), nil
+	s.current = slices.Clone(s.latest)
+	s.attempted = slices.Clone(s.latest)
+	s.failures = nil
 }
 
 // rollBack switches to the most recent fallback.

@@ -157,7 +157,8 @@ func (c *request) keyOwners(v *view) ownerLookup {
 					owners[f] = keyOwner{publicKey: key, name: ownerName(e.Key)}
 				}
 			}
-			if count++; count == maxNameEvents {
+			count++
+			if count == maxNameEvents {
 				break
 			}
 		}
@@ -193,7 +194,8 @@ func (c *request) restoredSecretNotes(v *view, source reference, changes []chang
 			continue
 		}
 		l := readLabel(*ch.Value)
-		if secrets = append(secrets, ch.Key); !l.exists() {
+		secrets = append(secrets, ch.Key)
+		if !l.exists() {
 			unlabelled = append(unlabelled, ch.Key)
 		}
 		all, _ := intended.check(l)

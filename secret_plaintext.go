@@ -54,7 +54,8 @@ func (v *view) plaintextForSecrets(ns string, changes, pending []change) map[str
 	}
 	secrets, isPending := variableIndex{}, map[string]bool{}
 	for _, ch := range pending {
-		if isPending[ch.Key] = true; ch.isSecret() {
+		isPending[ch.Key] = true
+		if ch.isSecret() {
 			secrets.add(ch.Key)
 		}
 	}
@@ -117,7 +118,8 @@ func (v *view) checkPendingReverts(cmd *command) error {
 	}
 	isWritten, secrets := map[string]bool{}, variableIndex{}
 	for _, ch := range cmd.Changes {
-		if isWritten[ch.Key] = true; ch.isSecret() {
+		isWritten[ch.Key] = true
+		if ch.isSecret() {
 			secrets.add(ch.Key)
 		}
 	}
@@ -190,10 +192,12 @@ func (x *endedSecrets) scan(v *view, limit int) (more bool) {
 		x.through = trimmed
 	}
 	for e := range v.eventsAfter(x.through) {
-		if limit--; limit < 0 {
+		limit--
+		if limit < 0 {
 			return true
 		}
-		if x.through = e.id; e.endsSecret() {
+		x.through = e.id
+		if e.endsSecret() {
 			x.byNamespace[e.field("namespace")] = append(x.byNamespace[e.field("namespace")], e.id)
 		}
 	}

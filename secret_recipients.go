@@ -38,7 +38,8 @@ func (b addressBook) with(changes []change) addressBook {
 	after := addressBook{}
 	maps.Copy(after, b)
 	for _, ch := range changes {
-		if delete(after, ch.Key); ch.Value != nil {
+		delete(after, ch.Key)
+		if ch.Value != nil {
 			after[ch.Key] = entry{Value: *ch.Value}
 		}
 	}
@@ -325,7 +326,8 @@ func (a audience) check(secret label) (all []access, found []finding) {
 		if owner.publicKey != "" {
 			item.Abbreviation = abbreviateKey(owner.publicKey)
 		}
-		if all = append(all, item); !owner.isNamed {
+		all = append(all, item)
+		if !owner.isNamed {
 			owner.name = ""
 		}
 		former = append(former, cmp.Or(owner.name, "a former recipient"))

@@ -246,7 +246,8 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 			list = strings.Join(current.publicKeys(), " ")
 		case list == "":
 			stored := cmp.Or(v.entry(c.ns, recipientsKey), &entry{})
-			if list, listRevision = stored.Value, &stored.Revision; list == "" {
+			list, listRevision = stored.Value, &stored.Revision
+			if list == "" {
 				list = strings.Join(current.Always, " ")
 				secrets[recipientsKey] = list
 			}
@@ -276,7 +277,8 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 			`namespace %s has no recipients; add one with "confman share -always %[1]s NAME age1..."`, c.ns)}
 	}
 	for name, v := range values {
-		if secrets[name] = v.Value; isEncrypted(v.Value) {
+		secrets[name] = v.Value
+		if isEncrypted(v.Value) {
 			continue
 		}
 		if err := c.checkActive(); err != nil {

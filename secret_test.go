@@ -549,7 +549,9 @@ func TestUnlabelledSecrets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ana, bo, slipped := newIdentity(t), newIdentity(t), newIdentity(t)
+	ana := newIdentity(t)
+	bo := newIdentity(t)
+	slipped := newIdentity(t)
 	list := fmt.Sprint(own[0], " ", ana.Recipient(), " ", bo.Recipient())
 	n.put(t, "unlabelled", recipientsKey, list)
 	n.put(t, "unlabelled", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient(), bo.Recipient()))
@@ -670,13 +672,19 @@ func (m *sharingModel) pick(options ...string) string { return options[m.r.IntN(
 
 // step runs one random command and checks its effect.
 func (m *sharingModel) step() {
-	s, actor, ns := m.admin, "admin", m.pick(sharingNamespaces...)
+	s := m.admin
+	actor := "admin"
+	ns := m.pick(sharingNamespaces...)
 	verb := m.pick("set", "copy", "undo", "share", "share", "unshare", "unshare", "reseal", "list")
 	if m.r.IntN(5) < 2 {
-		s, actor, ns = m.writer, "writer", "staging"
+		s = m.writer
+		actor = "writer"
+		ns = "staging"
 		verb = m.pick("set", "copy", "copy", "undo", "share", "unshare", "reseal", "list", "list", "list", "name")
 	}
-	person, key, past := m.pick("ana", "bo"), m.pick("A", "B"), "@"+m.pick(m.revisions...)
+	person := m.pick("ana", "bo")
+	key := m.pick("A", "B")
+	past := "@" + m.pick(m.revisions...)
 
 	var args []string
 	switch verb {

@@ -353,7 +353,8 @@ func TestQuorumLossAfterPowerFailure(t *testing.T) {
 	wantFailure := func(n *node, file, part string) {
 		t.Helper()
 		code, _, log := runNode(t, c.dir, append(n.args, "-salvage", file)...)
-		if mustContain(t, log, part); code == 0 {
+		mustContain(t, log, part)
+		if code == 0 {
 			t.Errorf("-salvage %s succeeded", file)
 		}
 	}

@@ -244,7 +244,8 @@ func openReplay(st *store) *replay {
 	quiet := slog.New(slog.DiscardHandler)
 	d := newDisk(st.dir, 0, quiet, func(error) {})
 	r := &replay{store: st}
-	if r.snapshots, r.snapshotErr = openSnapshotStore(d, newRaftLogger(quiet)); r.snapshotErr == nil {
+	r.snapshots, r.snapshotErr = openSnapshotStore(d, newRaftLogger(quiet))
+	if r.snapshotErr == nil {
 		r.snapshot, r.snapshotErr = r.snapshots.newest()
 	}
 	if d.raftSize.Load() == 0 { // bbolt would initialize it, and the snapshot would pass for the whole state

@@ -30,7 +30,8 @@ func salvagedRevision(t *testing.T, dir string) (revision uint64, complete bool)
 		t.Fatalf("got %q and error %v, but the backup exists: %t", &out, err, fileExists(name))
 	}
 	if !complete {
-		if name += ".partial"; !fileExists(name) {
+		name += ".partial"
+		if !fileExists(name) {
 			return 0, false
 		}
 	}
@@ -177,7 +178,9 @@ func TestDamagedRaftFilesSpareState(t *testing.T) {
 			t.Fatal(err)
 		}
 		damage(dir)
-		args, mark, state := append(n.args, "-data", data), filepath.Join(dir, "state.mark"), filepath.Join(dir, "state.db")
+		args := append(n.args, "-data", data)
+		mark := filepath.Join(dir, "state.mark")
+		state := filepath.Join(dir, "state.db")
 		marks := []string{"boot 0\n", markerClean} // without the damage, the first would discard state.db
 		if name == "lost log" {
 			marks = marks[1:] // only state.db reveals this damage, so it is opened and closed

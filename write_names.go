@@ -28,7 +28,8 @@ func (v *view) clashNotes(cmd *command) (notes responseExtras) {
 	for _, ch := range cmd.Changes {
 		isSet[ch.Key] = ch.Value != nil
 		if exists := v.get(bucketEntries, entryKey(cmd.NS, ch.Key)) != nil; exists != isSet[ch.Key] {
-			if names = append(names, envName(ch.Key)); !exists {
+			names = append(names, envName(ch.Key))
+			if !exists {
 				added = append(added, ch.Key)
 			}
 			if !exists && *ch.Value != "" {
