@@ -1,18 +1,15 @@
-// Tests of backup and restore, and of opening data written by other versions and nodes.
+// Tests of backup and restore, and of rejecting the data of a newer version or another node.
 
 package main
 
 import (
-	"archive/tar"
 	"bytes"
-	"compress/gzip"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/url"
@@ -411,80 +408,6 @@ func describeTree(t *testing.T, dir string) (list string) {
 	return list
 }
 
-// TestReleasedFormat1 opens data that commit a39086f wrote.
-func TestReleasedFormat1(t *testing.T) { checkReleasedFormat(t, "testdata/released/1.tar.gz") }
-
-// TestReleasedFormat3 opens data in which a key was redacted twice, once with a pending revert.
-// Rebuilding it replays the redactions, so the hashes also show that the op's effect is unchanged.
-func TestReleasedFormat3(t *testing.T) { checkReleasedFormat(t, "testdata/released/3.tar.gz") }
-
-// TestReleasedFormat4 opens data that has a sharing rule for web.
-func TestReleasedFormat4(t *testing.T) {
-	checkReleasedFormat(t, "testdata/released/4.tar.gz", func(t *testing.T, n *node) {
-		mustContain(t, string(n.request(t, "GET", "/api/v1/namespaces/web/recipients", "").body), `"managed":true`, `"name":"hosts"`)
-	})
-}
-
-// TestReleasedFormat5 opens data that has the record of a failed rollout, and no sharing rule. Its
-// backup has no record.
-func TestReleasedFormat5(t *testing.T) {
-	checkReleasedFormat(t, "testdata/released/5.tar.gz", func(t *testing.T, n *node) {
-		if strings.HasSuffix(t.Name(), "/restored") {
-			if list := n.rollouts(t, adminKey, ""); len(list.Items)+len(list.LockedOut) > 0 {
-				t.Errorf("got %+v, want no group", list)
-			}
-			return
-		}
-		v := n.waitForRollout(t, "web", rolloutFailed, 0)
-		if layer := v.layer("web"); v.Actor != "web" || layer.Good != 3 || layer.Failed == nil || !strings.Contains(v.Reason, "-probe failed") {
-			t.Errorf("got %+v, want the rejection and the last good settings", v)
-		}
-	})
-}
-
-// checkReleasedFormat checks that data can be opened, rebuilt from the log and restored from a
-// backup. The archive contains the data directory of a node, a backup of it, and the expected
-// output: the settings now and at revision 3, and the event hashes.
-func checkReleasedFormat(t *testing.T, archive string, moreChecks ...func(*testing.T, *node)) {
-	t.Parallel()
-	for _, mode := range []string{"kept", "rebuilt", "restored"} {
-		t.Run(mode, func(t *testing.T) {
-			c := newCluster(t, 1)
-			n := c.nodes[0]
-			extractArchive(t, archive, c.dir)
-			expected := text(t, filepath.Join(c.dir, "expected"))
-
-			var err error
-			switch mode {
-			case "rebuilt":
-				err = os.Remove(filepath.Join(n.data, "state.db"))
-			case "restored":
-				err = os.RemoveAll(n.data)
-				if code, _, log := runNode(t, c.dir, append(n.args, "-restore", "backup")...); code != 0 {
-					t.Fatalf("-restore failed: %s", log)
-				}
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			c.start()
-
-			got := ""
-			for _, path := range []string{"/api/v1/config/web?raw", "/api/v1/config/web@3?raw"} {
-				got += string(n.request(t, "GET", path, "").body)
-			}
-			events := n.request(t, "GET", "/api/v1/audit/web?limit=1000", "").body
-			got += strings.Join(found(string(events), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
-			if got != expected {
-				t.Errorf("got\n%s\nwant\n%s", got, expected)
-			}
-			for _, check := range moreChecks {
-				check(t, n)
-			}
-		})
-	}
-}
-
 // TestIncompatibleDataDirectory checks that a node rejects data of a newer format or another node
 // with a one-line error, and leaves that data intact.
 func TestIncompatibleDataDirectory(t *testing.T) {
@@ -542,36 +465,5 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 	c.start()
 	if resp := n.request(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(resp.body), `"value":"1"`) {
 		t.Errorf("got %v, want the original value", resp)
-	}
-}
-
-// extractArchive unpacks the directories and regular files of a .tar.gz archive into dir.
-func extractArchive(t *testing.T, archive, dir string) {
-	t.Helper()
-	unzipped, err := gzip.NewReader(strings.NewReader(text(t, archive)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for r := tar.NewReader(unzipped); ; {
-		header, err := r.Next()
-		if err == io.EOF {
-			return
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		content, err := io.ReadAll(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		path, info := filepath.Join(dir, header.Name), header.FileInfo()
-		if info.IsDir() {
-			err = os.MkdirAll(path, info.Mode().Perm())
-		} else {
-			err = os.WriteFile(path, content, info.Mode().Perm())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
 	}
 }

@@ -1,0 +1,238 @@
+#!/usr/bin/env python3
+"""Check that scripts written for a release get the same results from this checkout.
+
+It replays the release's testdata/api and commands.txt against both versions. See README.md.
+"""
+
+import argparse
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
+from replay import ADMIN_KEY, READER_KEY, Result, json_or_text, replay_script
+
+LATEST = "c9cc66a"
+
+# Every release is built with these versions, whichever its go.mod names.
+RAFT_MODULES = [
+    "github.com/hashicorp/raft@v1.7.3",
+    "github.com/hashicorp/raft-boltdb/v2@v2.3.1",
+    "github.com/hashicorp/go-metrics@v0.6.1",
+]
+
+# For its first 10 seconds, a leader responds differently about rollouts.
+WARM_UP_SECONDS = 11
+
+# A later version may accept a request that the release refused with one of these statuses.
+MALFORMED = {400, 405, 415, 422}
+
+# These must be present, with any value.
+PROSE_FIELDS = {"detail", "notes", "reason", "title"}
+TIME_PATHS = {"body/record/version"}
+
+# These may also be absent.
+VOLATILE_FIELDS = {"stalenessMs", "term", "lastUsed", "nextCursor"}
+
+MASKS = {
+    "<sealed>": r"-----BEGIN AGE ENCRYPTED FILE-----.*?-----END AGE ENCRYPTED FILE-----",
+    "<recipient>": r"age1[0-9a-z]{58}",
+    "<key>": r"cm_[\w-]{43}",
+    "<time>": r"\d{4}-\d\d-\d\d[T ]\d\d(:|%3A)\d\d((:|%3A)\d\d(\.\d+)?)?(Z| ?[+-]\d\d:\d\d)?",
+    "<hash>": r"\b[0-9a-f]{64}\b",
+    "<id>": r"\b[A-Z2-7]{26}\b",
+    "<address>": r"127\.0\.0\.1:\d+",
+    "cursor=<cursor>": r"cursor=[\w%-]+",
+}
+
+Results = dict[str, Result]
+
+
+def git(*args: str) -> str:
+    done = subprocess.run(["git", *args], cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    if done.returncode != 0:
+        cannot_run(f'"git {" ".join(args)}" failed; use a clone that has the released commits')
+    return done.stdout.strip()
+
+
+def includes(release: str, commit: str) -> bool:
+    return git("rev-list", "--count", f"{release}..{commit}") == "0"
+
+
+def build_release(release: str, source: Path, binary: Path) -> None:
+    archive = f"{source}.tar"
+    git("archive", "-o", archive, release)
+    source.mkdir()
+    subprocess.run(["tar", "-xf", archive], cwd=source, check=True)
+    for module in RAFT_MODULES:
+        subprocess.run(["go", "mod", "edit", "-require", module], cwd=source, check=True)
+    build(source, binary, "-mod=mod")
+
+
+def free_ports() -> tuple[int, int]:
+    address = ("127.0.0.1", 0)
+    with socket.create_server(address) as first, socket.create_server(address) as second:
+        return first.getsockname()[1], second.getsockname()[1]
+
+
+@contextmanager
+def empty_server(binary: Path) -> Iterator[str]:
+    api_port, raft_port = free_ports()
+    node = {"Id": "node1", "Address": "127.0.0.1", "ApiPort": api_port, "RaftPort": raft_port}
+    admin = {"Key": ADMIN_KEY, "Name": "Ops", "Principal": "ops@test", "Role": "admin"}
+    reader = {"Key": READER_KEY, "Name": "App", "Principal": "app@test", "Role": "reader"}
+    config = {"Cluster": {"Nodes": [node]}, "Auth": {"ApiKeys": [admin, reader]}}
+    with TemporaryDirectory() as directory:
+        Path(directory, "cluster.json").write_text(json.dumps(config))
+        with cluster(binary, Path(directory)) as urls:
+            yield urls[0]
+
+
+def replay_requests(source: Path, server: Path, skipped: set[str]) -> Results:
+    results = {}
+    with empty_server(server) as url:
+        time.sleep(WARM_UP_SECONDS)
+        for script in sorted(source.glob("testdata/api/*.txt")):
+            results.update(replay_script(script, url, skipped))
+    return results
+
+
+def read_commands(release: str) -> dict[str, str]:
+    """Return the lines of commands.txt that the release supports, by name."""
+    commands = {}
+    lines = (HERE / "commands.txt").read_text().split("\n")
+    for number, line in enumerate(lines, 1):
+        if line.startswith("# Since ") and not includes(release, line.split()[2]):
+            break
+        if line and not line.startswith("#"):
+            commands[f"commands.txt:{number}"] = line
+    return commands
+
+
+def replay_commands(commands: dict[str, str], client: Path, server: Path) -> Results:
+    versions = f"{client.parent.name} client, {server.parent.name} server"
+    results = {}
+    with TemporaryDirectory() as home, empty_server(server) as url:
+        env = {
+            "PATH": f"{client.parent}:{os.environ['PATH']}",
+            "HOME": home,
+            "TZ": "UTC",
+            "CONFMAN_URL": url,
+            "CONFMAN_KEY": ADMIN_KEY,
+        }
+        for name, line in commands.items():
+            done = subprocess.run(
+                ["bash", "-o", "pipefail", "-c", line],
+                cwd=home,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=120,
+            )
+            output = json_or_text(done.stdout)
+            results[name] = Result(f"{versions}: {line[:100]}", done.returncode, output)
+    return results
+
+
+def mask(value: JSON) -> str:
+    """Return value as text, without the parts that differ in every run."""
+    text = str(value)
+    for placeholder, pattern in MASKS.items():
+        text = re.sub(pattern, placeholder, text, flags=re.DOTALL)
+    return text
+
+
+def differences(old: JSON, new: JSON, path: str) -> Iterator[str]:
+    if isinstance(old, dict) and isinstance(new, dict):
+        for name in sorted(old.keys() - VOLATILE_FIELDS):
+            child = f"{path}/{name}"
+            if name not in new:
+                yield f"{child} is missing"
+            elif name not in PROSE_FIELDS and child not in TIME_PATHS:
+                yield from differences(old[name], new[name], child)
+    elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+        for i, item in enumerate(old):
+            yield from differences(item, new[i], f"{path}/{i}")
+    elif type(old) is not type(new) or mask(old) != mask(new):
+        yield f"{path}: was {mask(old)[:200]!r}, is {mask(new)[:200]!r}"
+
+
+def compare(expected: Results, actual: Results, accepted: set[str]) -> int:
+    """Print the calls whose results differ, and return their number."""
+    failed = 0
+    for name, old in expected.items():
+        new = actual.get(name, Result("not sent", None))
+        found = [
+            *differences(old.status, new.status, "status"),
+            *differences(old.headers, new.headers, "headers"),
+            *differences(old.body, new.body, "body"),
+        ]
+        if found and name not in accepted:
+            failed += 1
+            print(name, new.call, *found[:3], sep="\n    ")
+    return failed
+
+
+def corrections(source: Path) -> set[str]:
+    file = source / "testdata/released/corrected"
+    if not file.exists():
+        return set()
+    return {line for line in file.read_text().split("\n") if " " in line}
+
+
+def compare_release(release: str, work: Path) -> int:
+    """Return the number of calls whose results differ from those of the release."""
+    source = work / "source"
+    old = work / "old/confman"
+    new = work / "new/confman"
+    build_release(release, source, old)
+    build(ROOT, new)
+    new_corrections = corrections(ROOT) - corrections(source)
+    accepted = {line.split(" ")[0] for line in new_corrections}
+
+    expected = replay_requests(source, old, set())
+    malformed = {name for name, result in expected.items() if result.status in MALFORMED}
+    for name in malformed:
+        del expected[name]
+    actual = replay_requests(source, new, malformed)
+    failed = compare(expected, actual, accepted)
+    total = len(expected)
+
+    commands = read_commands(release)
+    expected = replay_commands(commands, old, old)
+    pairs = [(new, new), (old, new)]
+    if includes(release, LATEST):
+        pairs.append((new, old))
+    for client, server in pairs:
+        actual = replay_commands(commands, client, server)
+        failed += compare(expected, actual, accepted)
+        total += len(expected)
+
+    print(f"{failed} of {total} requests and commands differ from {release}")
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("release", nargs="?", default=LATEST, help=f"a commit (default {LATEST})")
+    args = parser.parse_args()
+    require("awk", "bash", "git", "go", "tar", "timeout")
+    if git("rev-parse", "--is-shallow-repository") == "true":
+        cannot_run('this clone is shallow; run "git fetch --unshallow"')
+    with TemporaryDirectory() as work:
+        failed = compare_release(args.release, Path(work))
+    if failed:
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()
