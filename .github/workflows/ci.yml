@@ -22,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the upgrade tests build an earlier release
+          fetch-depth: 0 # the upgrade tests and calls.py build earlier releases
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:
