@@ -29,6 +29,7 @@ type getCmd struct {
 	expand                  bool // see cli_get_expand.go
 	outFile                 string
 	refs                    references
+	isOneKey                bool            // the arguments name one
 	hasDecrypted            bool            // the output holds a decrypted secret
 	limited                 map[string]bool // with -expand, the variables that hold text from a layer under -allow
 }
@@ -48,16 +49,16 @@ func (c *getCmd) register(f *flag.FlagSet) {
 }
 
 func (c *getCmd) check(args []string) (err error) {
-	hasKey := len(args) == 2
+	c.isOneKey = len(args) == 2
 	switch {
-	case hasKey && strings.HasSuffix(args[0], ","):
+	case c.isOneKey && strings.HasSuffix(args[0], ","):
 		return errors.New("separate namespaces with commas only, as in common,web")
 	case strings.Contains(args[0], "*"):
 		return errors.New(`wildcards are not supported; run "confman ls" to list namespaces`)
 	case c.expand && (c.json || c.hide):
 		return errors.New("-expand cannot be combined with -json or -hide, which print values as they are stored")
 	}
-	if err := cmp.Or(c.checkOutputFlags(hasKey), rejectKeyPath(args[0])); err != nil {
+	if err := cmp.Or(c.checkOutputFlags(), rejectKeyPath(args[0])); err != nil {
 		return err
 	}
 	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
@@ -67,7 +68,7 @@ func (c *getCmd) check(args []string) (err error) {
 }
 
 // checkOutputFlags rejects the output flags that contradict each other, or the choice of one key.
-func (c *getCmd) checkOutputFlags(hasKey bool) error {
+func (c *getCmd) checkOutputFlags() error {
 	switch {
 	case slices.Contains([]string{"json", "yaml", "yml", "env", "dotenv"}, c.outFile):
 		return fmt.Errorf("-o takes a file, not a format; use -map for JSON, or -o ./%s", c.outFile)
@@ -77,9 +78,9 @@ func (c *getCmd) checkOutputFlags(hasKey bool) error {
 		return errors.New("-allow cannot be combined with -json; use -map")
 	case c.json && c.show:
 		return errors.New("-json prints secrets as stored; use -map with -show")
-	case c.asMap && (c.own || c.plain || hasKey):
+	case c.asMap && (c.own || c.plain || c.isOneKey):
 		return errors.New("-map cannot be combined with -own, -plain or a key")
-	case c.hide && (c.show || c.asMap || c.json || hasKey):
+	case c.hide && (c.show || c.asMap || c.json || c.isOneKey):
 		return errors.New("-hide cannot be combined with -show, -map, -json or a key")
 	case c.showSource && (c.asMap || c.json || c.plain):
 		return errors.New("-where cannot be combined with -map, -json or -plain")
@@ -149,14 +150,16 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 		printNotes(foreignSecretNotes(ref.ns, data.values()))
 	}
 	values := data.typedValues()
-	if err := c.expandNamespace(ref, values, ""); err != nil {
-		return err
-	}
 	source := func(string) reference { return ref }
 	switch {
 	case c.json:
 		return printEntries(out, data)
 	case c.asMap:
+		expanded, err := c.expandValues(onlyLayer(ref, values), textsOf(values), c.show)
+		if err != nil {
+			return err
+		}
+		maps.Copy(values, expanded)
 		return c.printMap(out, marshalMap(values), textsOf(values), source)
 	}
 	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(values)
@@ -168,6 +171,9 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	}
 	if c.hide {
 		warnShadowed(data, variables)
+	}
+	if err := c.expandVariables(onlyLayer(ref, values), variables); err != nil {
+		return err
 	}
 	return c.printEnv(out, variables, source)
 }
@@ -316,12 +322,8 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 	} else if !c.own {
 		maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
 	}
-	expanded, err := c.expandValues(ls, layers.mergeVariables, variables, c.show)
-	if err != nil {
+	if err := c.expandVariables(ls, variables); err != nil {
 		return err
-	}
-	for name, v := range expanded {
-		variables[name] = v.text()
 	}
 	if c.asMap {
 		b, err := json.Marshal(variables, json.Deterministic(true))
@@ -338,7 +340,7 @@ func (c *getCmd) printVariable(out *os.File, ls layers, name, typed string) erro
 	index := ls.last(name)
 	keyOf, _, _ := processNaming.names(maps.Keys(ls[index].Entries))
 	value := ls[index].Entries[keyOf[name]].Value // a null is not empty here
-	expanded, err := c.expandValues(ls, layers.mergeVariables, map[string]string{name: value}, true)
+	expanded, err := c.expandValues(ls, map[string]string{name: value}, true)
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -17,54 +16,59 @@ func (c *getCmd) expandKey(ctx context.Context, ref reference, key, stored strin
 		return stored, nil
 	}
 	data, err := c.readNamespace(ctx, ref, readOptions{level: preferLinearizable})
-	values := data.typedValues()
-	if !c.expand { // a suggestion is no reason to fail
-		c.expandNamespace(ref, values, key)
-		return stored, nil
-	}
-	if err != nil {
+	if err != nil && c.expand { // a suggestion is no reason to fail
 		return "", err
 	}
-	if _, ok := values[key]; !ok {
+	values := data.typedValues()
+	if _, ok := values[key]; !ok && c.expand {
 		return "", fmt.Errorf("key %s has just been deleted from %s", key, ref)
 	}
-	err = c.expandNamespace(ref, values, key)
-	return values[key].Value, err
+	expanded, err := c.expandValues(onlyLayer(ref, values), map[string]string{key: stored}, true)
+	if v, ok := expanded[key]; ok {
+		return v.Value, nil
+	}
+	return stored, err
 }
 
-// expandNamespace applies -expand to the values of one namespace: to one key, or to all if key is empty.
-func (c *getCmd) expandNamespace(ref reference, values map[string]typedValue, key string) error {
-	printed := textsOf(values)
-	if key != "" {
-		printed = map[string]string{key: printed[key]}
+// onlyLayer returns the values of one namespace as layers.
+func onlyLayer(ref reference, values map[string]typedValue) layers {
+	variables, _, _ := processNaming.variables(values) // a collision matters only if it is printed
+	return layers{{Entries: values, Values: variables, ns: ref.ns}}
+}
+
+// expandVariables applies -expand to the variables that are about to be printed.
+func (c *getCmd) expandVariables(ls layers, variables map[string]string) error {
+	expanded, err := c.expandValues(ls, variables, c.show)
+	for name, v := range expanded {
+		variables[name] = v.Value
 	}
-	ls := layers{{Entries: values, ns: ref.ns, delivery: deliveryByKey}}
-	expanded, err := c.expandValues(ls, mergeByKey(false, everyKey), printed, c.show || key != "")
-	maps.Copy(values, expanded)
 	return err
 }
 
-// expandValues returns what to print in place of some stored values, which are named as merge names
-// them. Without -expand, that is nothing.
-func (c *getCmd) expandValues(ls layers, merge mergeFunc, printed map[string]string, decrypts bool) (map[string]typedValue, error) {
+// expandValues returns what to print in place of some stored values, which are named as variables, or
+// by the keys of a single layer. Without -expand, that is nothing. References resolve as in "confman run".
+func (c *getCmd) expandValues(ls layers, printed map[string]string, decrypts bool) (map[string]typedValue, error) {
 	mayRefer := func(stored string) bool { return mayHaveReference(stored, decrypts) }
-	if c.json || c.hide || !c.expand && namesWhere(printed, mayRefer) == "" {
+	if c.hide || !c.expand && namesWhere(printed, mayRefer) == "" {
 		return nil, nil
 	}
 	ls = slices.Clone(ls)
 	for i, l := range ls {
 		ls[i] = l.keepEncrypted()
 	}
-	m, err := merge(ls)
-	if err != nil {
-		return nil, err
+	all, _ := ls.mergeVariables()
+	x := ls.newExpander(all, layers.mergeVariables)
+	m := &merger{values: map[string]layerValue{}}
+	for name := range printed {
+		if name == recipientsKey {
+			continue
+		}
+		if _, isVariable := x.values[name]; !isVariable {
+			stored := ls[0].Entries[name]
+			x.values[name] = layerValue{typedValue: stored, key: name, isSecret: isEncrypted(stored.Value)}
+		}
+		m.values[name] = x.values[name]
 	}
-	x := ls.newExpander(m, merge)
-	m.notes = nil // they are about files
-	maps.DeleteFunc(m.values, func(name string, _ layerValue) bool {
-		_, isPrinted := printed[name]
-		return !isPrinted
-	})
 	if !c.expand {
 		warnAboutReferences(x, m.values, decrypts)
 		return nil, nil
@@ -77,6 +81,11 @@ func (c *getCmd) expandValues(ls layers, merge mergeFunc, printed map[string]str
 		c.hasDecrypted = true
 		v.typedValue = tryDecrypt(v.typedValue)
 		return v.typedValue, ls.keyDecryptionError(map[string]layerValue{v.key: v})
+	}
+	if !c.isOneKey { // a variable that get leaves out can still keep an application from starting
+		if err := x.expandInto(all); err != nil {
+			return nil, err
+		}
 	}
 	if err := x.expandInto(m); err != nil {
 		return nil, err

@@ -43,7 +43,8 @@ func (x *expander) noteUnexpanded(v layerValue) {
 
 // isHyphenatedName reports whether a reference with a default, read whole, is the name of a setting.
 func (s nameScope) isHyphenatedName(ref valueRef) bool {
-	return ref.hasDefault && !ref.rejectsEmpty && len(ref.inner) <= maxKeyBytes && s.has(envName(ref.inner))
+	name, _, _ := strings.Cut(ref.inner[:min(len(ref.inner), maxKeyBytes)], ":") // as in ${db-host:-x}
+	return ref.hasDefault && !ref.rejectsEmpty && s.has(envName(name))
 }
 
 // These match the parts of a URL that follow its scheme (RFC 3986).

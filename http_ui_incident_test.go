@@ -13,10 +13,9 @@ import (
 	"testing"
 )
 
-// waitStatus waits until the home page, the service's page and the applications of shop-production
-// all show exactly this status.
+// waitStatus waits until every page with the status of shop-production shows exactly this one.
 func (t *tab) waitStatus(want string) {
-	for _, view := range []string{"#/", "#/-/service/shop", "#/-/applications/shop-production"} {
+	for _, view := range []string{"#/", "#/-/service/shop", "#/shop-production", "#/-/applications/shop-production"} {
 		t.visit(view)
 		t.pollUntil(`[...document.querySelectorAll('.status .badge')].map(e => e.innerText).join(', ') === ` + jsString(want))
 	}
@@ -87,9 +86,9 @@ func TestConsoleHealthOfOthers(t *testing.T) {
 	down := filepath.Join(s.dir, "down")
 	s.startService("-healthy", "1s", "-probe", `[ "$LEVEL" = 1 -a ! -e `+down+` ]`, ns, "--", "sh", "-c", noteScript)
 	p := b.openSignedIn(n, adminKey, "")
-	p.waitStatus("1 healthy, Up to date")
+	p.waitStatus("1 running, Up to date")
 	n.put(t, ns, "LEVEL", "2")
-	p.waitStatus("1 healthy, Rollout failed")
+	p.waitStatus("1 running, Rollout failed")
 	writeFile(t, down, "")
 	n.put(t, ns, "LEVEL", "3")
 	p.waitStatus("1 failing, Rollout failed")

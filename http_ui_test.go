@@ -1812,7 +1812,7 @@ func TestConsoleApplications(t *testing.T) {
 	p.click("Applications")
 	p.waitText("No applications are reporting")
 	newShell(t, adminKey, c.nodes[1]).startService(ns, "--", "sh", "-c", noteScript)
-	p.waitText("1 healthy", "#total")
+	p.waitText("1 running", "#total")
 
 	n.put(t, ns, "LEVEL", "bad")
 	p.waitText(fmt.Sprintf("@%d Changes since exit status 3", good), "tbody")

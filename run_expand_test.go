@@ -131,7 +131,7 @@ func TestExpandWarnings(t *testing.T) {
 		{`L json ["${SITE}"] | L__0 = b; SITE = a`, "appsettings.json", "", ""},
 		{`L json ["${HOME}"]`, "", "", ""},
 		{"U = ${db-host}; db-host = h", "", noteHyphen, "U"},
-		{"U = ${db-host}; db-host = h", "a.yaml", noteHyphen, "U"},
+		{"U = ${db-host:-x}; db-host = h", "a.yaml", noteHyphen, "U"},
 		{"U = ${db-port} ${db:-host} $${k9; db-host = h", "", "", ""},
 	} {
 		var want []string

@@ -103,7 +103,6 @@ func (c *exposureCache) wasExposed(v *view, ns string, r *record, l label, wante
 // noteClearedRotations warns if a write ends the finding that a secret must be rotated. A node cannot
 // tell whether the value has changed.
 func (s *server) noteClearedRotations(p *pendingWrite) error {
-	const maxHistories = 20 // a write must not wait for many
 	ns := p.cmd.NS
 	if p.origin.isRestore || !slices.ContainsFunc(p.cmd.Changes, change.isSecret) {
 		return nil
@@ -112,7 +111,7 @@ func (s *server) noteClearedRotations(p *pendingWrite) error {
 		v.interrupt = p.checkActive
 		intended := s.recipientsOf(v, ns).audience(ns, func(keyFingerprint, bool) keyOwner { return keyOwner{} })
 		var cleared []string
-		replaced := 0
+		deadline := time.Now().Add(time.Until(p.deadline) / 4) // from then on, it assumes a mark
 		for _, ch := range p.cmd.Changes {
 			r := v.record(bucketEntries, entryKey(ns, ch.Key))
 			if !ch.isSecret() || r == nil || !r.isSecret() {
@@ -122,8 +121,7 @@ func (s *server) noteClearedRotations(p *pendingWrite) error {
 			if next.claimsSameValue(old) || intended.mustRotate(next) {
 				continue
 			}
-			replaced++
-			if intended.mustRotate(old) || replaced <= maxHistories && s.exposures.wasExposed(v, ns, r, old, intended.wanted) {
+			if intended.mustRotate(old) || time.Now().After(deadline) || s.exposures.wasExposed(v, ns, r, old, intended.wanted) {
 				cleared = append(cleared, ch.Key)
 			}
 		}
@@ -139,6 +137,6 @@ func (a audience) mustRotate(l label) bool {
 }
 
 func rotationClearedNote(keys []string) string {
-	return fmt.Sprintf("this clears the mark for rotation of %s without comparing the values; make sure that the new value differs",
+	return fmt.Sprintf("this clears any mark for rotation of %s without comparing the values; make sure that the new value differs",
 		truncate(joinKeys(keys), 500))
 }

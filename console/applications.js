@@ -24,15 +24,16 @@ const urgency = program => Object.keys(states).indexOf(program.state)
 const byName = (a, b) => a.name.localeCompare(b.name, 'en', {numeric: true})
 
 /** Renders an instance. stage is its state in a rollout, if the leader has told it. */
-function instanceRow(ns, {name, actor, state, health, stage, since, until, revision, reason}) {
+function instanceRow(ns, {name, actor, state, health, stage, since, until, revision, seen, reason}) {
   const [label, tone] = stage ? [stage, memberTones[stage]] : states[state] ?? [state]
-  const changes = state === 'failed' && revision > 0 &&
+  if (health === 'failing' && (state !== 'failed' || !reason)) reason = 'fails its probe' // rather than why it waits
+  const changes = state === 'failed' && revision > 0 && seen !== revision &&
     h('p.hint', h('a', {href: viewHref('compare', `${ns}@${revision}`, ns)}, 'Changes since'))
   return h('tr',
     h('th', {scope: 'row'}, mono(name), !stage && h('p.hint', 'reported by ' + actor)),
     recordCell('State', h('div.row', badge(label, tone),
       h('span.hint', state === 'waiting' && until && !stage ? 'until ' + clockTime(new Date(until)) : ago(since))),
-      label === 'failed' && health === 'ok' && h('p.hint', 'healthy with its previous settings')),
+      label === 'failed' && health === 'ok' && h('p.hint', 'runs its previous settings')),
     recordCell('Revision', revision ? changeLink(ns, revision) : h('span.muted', 'none'), changes),
     recordCell('Reason', reason ? h('p', reason) : h('span.muted', '–')))
 }
@@ -40,8 +41,8 @@ function instanceRow(ns, {name, actor, state, health, stage, since, until, revis
 /** Creates a table of instances, whose rows keep their elements for as long as they do not change. */
 function instanceTable(ns, label) {
   const rows = h('tbody'), element = recordTable(label, ['Instance', 'State', 'Revision', 'Reason'], rows)
-  const signatureOf = ({id, name, actor, state, health, stage, since, until, revision, reason}) =>
-    JSON.stringify([id, name, actor, state, health, stage, since, until, revision, reason])
+  const signatureOf = ({id, name, actor, state, health, stage, since, until, revision, seen, reason}) =>
+    JSON.stringify([id, name, actor, state, health, stage, since, until, revision, seen, reason])
   return {
     element,
     show(programs) {

@@ -49,10 +49,10 @@ const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).lengt
 
 /**
  * Polls the rollouts and the instances of all namespaces. Every node is asked, so this can be slow.
- * Only the home page and a service's page need the instances that have not failed.
+ * Only the pages that show a status need the instances that have not failed.
  */
 export const pollFailures = coalesce(async () => {
-  const query = {state: !['home', 'service'].includes(state.route.view) && 'failed', limit: 10000, stale: true}
+  const query = {state: !['home', 'service', 'namespace'].includes(state.route.view) && 'failed', limit: 10000, stale: true}
   const [rollouts, response] = await Promise.all([
     loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),
   ])
@@ -75,6 +75,8 @@ export const pollFailures = coalesce(async () => {
   state.instances = Map.groupBy(reports, ({namespace}) => namespace)
   emit('failures')
 })
+
+on('status', () => state.health.isSilent && emit('failures')) // a poll would take longer to time out
 
 /** Returns the failures of the applications that use a namespace. */
 export const failuresIn = ns => state.failures.filter(({namespaces}) => namespaces.includes(ns))

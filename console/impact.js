@@ -26,6 +26,9 @@ function describeForecasts(forecasts, hasOthers) {
   return h('p.hint.warning', `The leader will not roll this change back ${cases.join('; or ')}.`)
 }
 
+const outageWarning = () =>
+  h('p.hint.warning', 'Unless this change repairs them, its rollout pauses, and it is not rolled back.')
+
 const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
@@ -94,9 +97,10 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, onSk
         callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
       before.groups.filter(isOpen).map(describeOpenRollout),
     ])
+    const isOutage = before.groups.some(({failing, size}) => failing === size)
     patch(impact, h('p.hint', describeImpact(before)),
       before.groups.filter(({failing}) => failing).map(group => h('p.hint.error', describeFailing(group))),
-      !skip.box.checked && describeForecasts(forecasts, before.others.some(restarts)),
+      !skip.box.checked && (isOutage ? outageWarning() : describeForecasts(forecasts, before.others.some(restarts))),
       before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
     skip.draw(before)
     // While a failure stands, another one would say nothing about this change.

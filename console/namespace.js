@@ -1,7 +1,7 @@
 // The table of one namespace, now or at a past revision.
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader,
-  compareHref, rollbackLine} from './tables.js'
+  compareHref, rollbackLine, statusLine} from './tables.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
@@ -198,7 +198,10 @@ export async function namespaceView(route, signal) {
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)
   return {
     title: ref, selection,
-    content: [header, banner, !when && rollbackLine(ns, signal), timelineBox, sharingRules, toolbar, table.element],
+    content: [
+      header, banner, !when && [statusLine([{ns}], signal), rollbackLine(ns, signal)], timelineBox, sharingRules,
+      toolbar, table.element,
+    ],
   }
 }
 

@@ -1,8 +1,6 @@
 // The matrix of a service: one row per key, one column per environment.
 
-import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs} from './tables.js'
-import {pollFailures} from './failures.js'
-import {statusLink} from './status.js'
+import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs, statusLine} from './tables.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
@@ -142,19 +140,6 @@ export async function serviceView({args: [service]}, signal) {
   const toolbar = h('div.toolbar', filter, modes, h('span.grow'), hint)
   const status = statusLine(columns, signal)
   return {title: service, content: [header, notice, status, toolbar, table.element], selection: promotion.element}
-}
-
-/** Creates the line that shows the status of each environment that has instances. */
-function statusLine(columns, signal) {
-  const element = h('div.row', {id: 'status'})
-  const draw = () => patch(element, columns.map(({ns, environment}) => {
-    const status = statusLink(ns)
-    return status && h('span.activity', h('b', environment), status)
-  }))
-  on('failures', draw, signal)
-  on('route', pollFailures, signal)
-  draw()
-  return element
 }
 
 /** Creates the bar that promotes the selected keys from one environment to another. */

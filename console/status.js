@@ -16,16 +16,20 @@ const healths = {
   unknown: ['of unknown health', 'warning'],
   trying: ['starting', 'info'],
   ok: ['healthy', 'success'],
+  running: ['running'], // an instance without -rolling is not probed once it has passed
 }
 
 // An older instance reports only its state, in which failed may or may not mean that it is down.
-const healthOf = ({health, state}) => health ?? {running: 'ok', waiting: 'ok', starting: 'trying'}[state] ?? 'unknown'
+function healthOf({health, state}) {
+  health ??= {running: 'ok', waiting: 'ok', starting: 'trying'}[state] ?? 'unknown'
+  return health === 'ok' ? 'running' : health
+}
 
 const rolloutOf = ({state}) => ({failed: 'failed', waiting: 'in-progress'}[state] ?? 'complete')
 
 /** Renders the health of groups by the leader's verdict, and of others by their reports. @param {Instances} all */
 function healthBadges({groups = [], others = [], known = true}) {
-  const counts = {failing: 0, unknown: 0, trying: 0, ok: 0}
+  const counts = {failing: 0, unknown: 0, trying: 0, ok: 0, running: 0}
   for (const {size, failing = 0, unproven = 0} of groups) {
     counts.failing += failing
     counts.trying += unproven
@@ -47,8 +51,9 @@ export function statusBadges(all) {
   const others = (all.others ?? []).filter(report => restarts(report) && !isRolling(report))
   const states = new Set([...groups.map(({state}) => state), ...others.map(rolloutOf)])
   if (lockedOut.length) states.add('locked-out')
-  if (states.size > 1 || all.known === false) states.delete('complete')
-  return [...healthBadges({...all, others}), ...[...states].sort().map(stateBadge)]
+  const known = all.known !== false && !state.health.isSilent
+  if (states.size > 1 || !known) states.delete('complete')
+  return [...healthBadges({groups, others, known}), ...[...states].sort().map(stateBadge)]
 }
 
 /** Renders the status of a namespace as a link to its applications, or returns null if it has none. */

@@ -1,7 +1,8 @@
 // Parts that the namespace table, the matrix and the history page share.
 
 import {exportMenu} from './export.js'
-import {lastRollbackIn} from './failures.js'
+import {lastRollbackIn, pollFailures} from './failures.js'
+import {statusLink} from './status.js'
 import {describeRollback} from './verdict.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
@@ -30,6 +31,19 @@ export function rollbackLine(ns, signal) {
     patch(element, last && h('div.callout.warning.row', icon('undo'), h('p.grow', describeRollback(last))))
   }
   on('failures', draw, signal)
+  draw()
+  return element
+}
+
+/** Creates the line that shows the status of each environment that has instances. */
+export function statusLine(environments, signal) {
+  const element = h('div.row', {id: 'status'})
+  const draw = () => patch(element, environments.map(({ns, environment}) => {
+    const status = statusLink(ns)
+    return status && h('span.activity', environment && h('b', environment), status)
+  }))
+  on('failures', draw, signal)
+  on('route', pollFailures, signal)
   draw()
   return element
 }
