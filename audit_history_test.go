@@ -183,16 +183,6 @@ func TestPastRevisions(t *testing.T) {
 	}
 }
 
-// decodeDiff decodes the differences in a response.
-func decodeDiff(t *testing.T, resp *httpResponse) (items []difference) {
-	t.Helper()
-	var page struct{ Items []difference }
-	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != 200 {
-		t.Fatalf("got %v (%v), want a diff", resp, err)
-	}
-	return page.Items
-}
-
 // TestCopyFrom checks that PUT with ?from makes a namespace equal to the source, and that a dry run
 // predicts the change exactly.
 func TestCopyFrom(t *testing.T) {

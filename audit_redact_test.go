@@ -20,11 +20,6 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// redactCommand returns a command that redacts up to maxEvents events of a key.
-func redactCommand(ns, key string, maxEvents int) *command {
-	return &command{Op: "redact", NS: ns, Redact: &redactRequest{key, maxEvents, maxRedactBytes}, Actor: "ops@test"}
-}
-
 // storedRecords returns every record of the store, concatenated.
 func (ts *testStore) storedRecords() (all []byte) {
 	err := ts.st.db.View(func(tx *bbolt.Tx) error {

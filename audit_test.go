@@ -435,15 +435,6 @@ func TestStoreModel(t *testing.T) {
 	t.Logf("revision %d, %d of %d events trimmed", m.rev, m.trimmed, len(m.events))
 }
 
-// patchRange returns a patch that sets the keys numbered from up to, but not including, to.
-func patchRange(ns string, from, to int, value string) *command {
-	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "of-a-patch"}
-	for k := from; k < to; k++ {
-		c.Changes = append(c.Changes, change{Key: fmt.Sprintf("k%06d", k), Value: &value, Type: "string"})
-	}
-	return c
-}
-
 // TestAuditLogCorruption checks that reading past a missing event reports corruption, and that
 // verification finds a modified event.
 func TestAuditLogCorruption(t *testing.T) {
@@ -595,12 +586,6 @@ func TestNextTrimLimitsBytes(t *testing.T) {
 	if err != nil || got == nil || got.Through != maxTrimBytes>>20 {
 		t.Errorf("got %+v, %v; want a trim through revision %d", got, err, maxTrimBytes>>20)
 	}
-}
-
-// trimCommand returns the command that trims the audit log through rev.
-func (ts *testStore) trimCommand(rev uint64) *command {
-	trim := &trimRequest{After: ts.st.applied().Trimmed.Rev, Through: rev}
-	return &command{Op: "trim", Trim: trim, Actor: "confman", CorrelationID: "of-a-trim"}
 }
 
 // TestTrim checks that trimmed events are gone for every kind of read and that the rest are

@@ -4,8 +4,6 @@ package main
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -28,84 +26,6 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 )
-
-// clusterURL is the audience of the tokens in these tests.
-const clusterURL = "https://confman.example.com"
-
-// A fakeIssuer signs JWTs and serves OIDC discovery and a JWKS, as a CI system does.
-type fakeIssuer struct {
-	tb       testing.TB
-	url      string
-	requests atomic.Int32
-	down     atomic.Bool
-	mu       sync.Mutex // guards the fields below
-	key      *ecdsa.PrivateKey
-	keyID    string
-}
-
-func newFakeIssuer(tb testing.TB) *fakeIssuer {
-	s := &fakeIssuer{tb: tb}
-	s.rotate("first")
-	srv := httptest.NewUnstartedServer(nil)
-	srv.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.requests.Add(1)
-		if s.down.Load() {
-			w.WriteHeader(http.StatusServiceUnavailable)
-			return
-		}
-		if r.URL.Path == "/keys" {
-			w.Write(s.jwks())
-			return
-		}
-		json.NewEncoder(w).Encode(map[string]string{"issuer": srv.URL, "jwks_uri": srv.URL + "/keys"})
-	})
-	srv.Start()
-	tb.Cleanup(srv.Close)
-	s.url = srv.URL
-	return s
-}
-
-// rotate replaces the signing key and removes the old one from the JWKS.
-func (s *fakeIssuer) rotate(keyID string) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.key, s.keyID = key, keyID
-}
-
-func (s *fakeIssuer) jwks() []byte {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	text, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: s.key.Public(), KeyID: s.keyID, Algorithm: "ES256", Use: "sig"}}})
-	if err != nil {
-		s.tb.Error(err)
-	}
-	return text
-}
-
-// sign returns a JWT that is valid for five minutes. overrides alternates claim names and values; a
-// nil value removes the claim.
-func (s *fakeIssuer) sign(claimsJSON string, overrides ...any) string {
-	s.tb.Helper()
-	claims := map[string]any{}
-	if err := json.Unmarshal([]byte(claimsJSON), &claims); err != nil {
-		s.tb.Fatal(err)
-	}
-	now := time.Now().Unix()
-	maps.Copy(claims, map[string]any{"iss": s.url, "aud": clusterURL, "iat": now, "nbf": now, "exp": now + 300})
-	for i := 0; i < len(overrides); i += 2 {
-		claims[overrides[i].(string)] = overrides[i+1]
-		if overrides[i+1] == nil {
-			delete(claims, overrides[i].(string))
-		}
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return signToken(s.tb, jose.ES256, s.key, s.keyID, claims)
-}
 
 func signToken(tb testing.TB, alg jose.SignatureAlgorithm, key any, keyID string, claims map[string]any) string {
 	tb.Helper()

@@ -4,11 +4,9 @@
 package main
 
 import (
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -20,9 +18,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 )
-
-// configDigest returns the hashed form of an API key for the configuration file.
-func configDigest(key string) string { return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(key))) }
 
 // accessMatrix specifies who may use each route. cells has one character for each caller in
 // TestAccessMatrix: 1 means 401, 3 means 403, and + means status. In target, NS is replaced by the
@@ -96,53 +91,6 @@ var accessMatrix = []struct {
 	{"GET", "/swagger/{file}", "++++ ++ ++ ++ ++", "/swagger/page.js", "", 200},
 	{"DELETE", "/api/v1/config/{ns}/{key...}", "1111 3+ 33 +3 +3", "/api/v1/config/NS/db/WHO", "", 204},
 	{"DELETE", "/api/v1/namespaces/{ns}", "1111 3+ 33 +3 +3", "/api/v1/namespaces/NS-WHO", "", 204},
-}
-
-// putAPIKey creates or updates an API key and waits until every node has it. It returns the new
-// secret, if any.
-func (c *cluster) putAPIKey(name, body string) (key string) {
-	c.tb.Helper()
-	resp := mustDo(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
-	var created struct{ Key string }
-	if err := json.Unmarshal(resp.body, &created); err != nil || resp.status/100 != 2 {
-		c.tb.Fatalf("key %s: %v (%v)", name, resp, err)
-	}
-	c.waitWriteApplied(resp)
-	if created.Key != "" {
-		c.waitKeyKnown(created.Key, true)
-	}
-	return created.Key
-}
-
-// waitKeyKnown waits until every node knows an API key or, if want is false, no longer does. Nodes
-// reload their keys shortly after applying a write.
-func (c *cluster) waitKeyKnown(key string, want bool) {
-	c.tb.Helper()
-	for _, n := range c.nodes {
-		eventually(c.tb, waitTimeout, func() error {
-			if resp := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(resp.body), "unknown API key") == want {
-				return fmt.Errorf("%s: %v", n.id, resp)
-			}
-			return nil
-		})
-	}
-}
-
-// deleteAPIKey deletes an API key and waits until every node has applied the change.
-func (c *cluster) deleteAPIKey(name string) {
-	c.tb.Helper()
-	resp := mustDo(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
-	if resp.status != http.StatusNoContent {
-		c.tb.Fatalf("key %s: %v", name, resp)
-	}
-	c.waitWriteApplied(resp)
-}
-
-// waitWriteApplied waits until every node has applied the write that returned resp.
-func (c *cluster) waitWriteApplied(resp *httpResponse) {
-	for _, n := range c.nodes {
-		mustDo(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", resp.header.Get("Confman-Revision"))
-	}
 }
 
 // TestAccessMatrix requests every route as every kind of caller, on the leader and on a follower.
@@ -433,69 +381,6 @@ func TestKeyConfigValidation(t *testing.T) {
 	}
 }
 
-// openWatches is an event stream and a long poll that one API key has open on one node.
-type openWatches struct {
-	tb     testing.TB
-	n      *node
-	events chan error         // nil for each event, then the error that ended the stream
-	poll   chan *httpResponse // the long poll's response
-}
-
-// startWatches opens an event stream on ns and a long poll for the missing key "awaited".
-func startWatches(tb testing.TB, n *node, ns, key string) *openWatches {
-	tb.Helper()
-	s, resp, err := openStream(n, ns, "", "X-API-Key", key)
-	if err != nil || resp != nil {
-		tb.Fatalf("opening a stream of %s on %s: %v, %v", ns, n.id, resp, err)
-	}
-	tb.Cleanup(s.close)
-	w := &openWatches{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
-	go func() {
-		for err := error(nil); err == nil; {
-			_, err = s.next()
-			w.events <- err
-		}
-	}()
-	poll := newRawConn(tb, n)
-	poll.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "X-API-Key", key)
-	poll.conn.SetDeadline(time.Time{}) // expect has its own timeout
-	go func() {
-		resp, err := poll.response()
-		if err != nil {
-			resp = &httpResponse{body: []byte(err.Error())}
-		}
-		w.poll <- resp
-	}()
-	return w
-}
-
-// expect waits for the long poll to return status. For a 200 the stream must deliver an event;
-// otherwise it must end cleanly.
-func (w *openWatches) expect(status int) {
-	w.tb.Helper()
-	timeout := time.After(waitTimeout)
-	wantEvent := status == http.StatusOK
-	for done := false; !done; {
-		select {
-		case err := <-w.events:
-			done = err != nil || wantEvent
-			if err != nil && (err != io.EOF || wantEvent) {
-				w.tb.Errorf("stream on %s ended unexpectedly: %v", w.n.id, err)
-			}
-		case <-timeout:
-			w.tb.Fatalf("timed out waiting for the stream on %s", w.n.id)
-		}
-	}
-	select {
-	case resp := <-w.poll:
-		if resp.status != status || (resp.header.Get("WWW-Authenticate") != "") != (status == http.StatusUnauthorized) {
-			w.tb.Errorf("long poll on %s: got %v, want %d", w.n.id, resp, status)
-		}
-	case <-timeout:
-		w.tb.Fatalf("timed out waiting for the long poll on %s", w.n.id)
-	}
-}
-
 // TestNoSecretsLeak sends API keys and values wherever they might be echoed, with debug logging on
 // and across restarts and loss of quorum. It then searches responses, logs and /proc for them, and
 // checks the permissions of the data files.
@@ -619,13 +504,6 @@ func TestNoSecretsLeak(t *testing.T) {
 			t.Error(err)
 		}
 	}
-}
-
-// configKeys converts keys as if they were loaded from a configuration file.
-func configKeys(keys ...keyConfig) []apiKey {
-	c := new(config)
-	c.Auth.ApiKeys = keys
-	return c.apiKeys()
 }
 
 // TestKeyRingAuthenticate checks that only a complete API key authenticates, in either header, and

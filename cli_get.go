@@ -1,4 +1,4 @@
-// The commands that read settings: get, ls and search.
+// "confman get" prints settings. cli_get_expand.go has its -expand.
 
 package main
 
@@ -437,71 +437,4 @@ func printEnvFile(out *os.File, variables map[string]string, plain, isParsed boo
 	}
 	_, err = io.WriteString(safeWriter{out}, text)
 	return err
-}
-
-// lsCmd is "confman ls".
-type lsCmd struct {
-	*cli
-	json bool
-}
-
-func (c *lsCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.json, "json", false, "print each namespace as a line of JSON")
-}
-
-func (c *lsCmd) run(ctx context.Context, args []string) error {
-	prefix := strings.TrimRight(strings.Join(args, ""), "*/") // accept shop* and shop/ for shop
-	all, err := c.listNamespaces(ctx, prefix, preferLinearizable)
-	if err != nil {
-		return err
-	}
-	if len(all) == 0 {
-		warnf(`no namespaces found; run "confman set NAMESPACE KEY=VALUE" to create one`)
-		return nil
-	}
-	if c.json {
-		return printJSONLines(all...)
-	}
-	w := newTable("NAMESPACE\tKEYS\tDESCRIPTION")
-	for _, n := range all {
-		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, sanitize(strings.ReplaceAll(n.Description, "\n", " ")))
-	}
-	return w.Flush()
-}
-
-// searchCmd is "confman search".
-type searchCmd struct {
-	*cli
-	json bool
-}
-
-func (c *searchCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.json, "json", false, "print each match as a line of JSON, with its full value as stored")
-}
-
-func (c *searchCmd) check(args []string) error {
-	if strings.TrimSpace(strings.Join(args, "")) == "" { // it would match everything
-		return errors.New("the search text is empty")
-	}
-	return nil
-}
-
-// run prints the matching settings. It never decrypts secrets.
-func (c *searchCmd) run(ctx context.Context, args []string) error {
-	matches, err := collect(c.searchEntries(ctx, strings.Join(args, " "), preferLinearizable))
-	if err != nil {
-		return err
-	}
-	if len(matches) == 0 {
-		warnf("no matching settings")
-		return nil
-	}
-	if c.json {
-		return printJSONLines(matches...)
-	}
-	w := newTable("NAMESPACE\tKEY\tVALUE\tCOMMENT")
-	for _, m := range matches {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, tableCell(redact(m.Value), 80), tableCell(m.Comment, 80))
-	}
-	return w.Flush()
 }

@@ -19,15 +19,6 @@ import (
 	"time"
 )
 
-// newHomeShell returns a shell with an empty home directory and no server or API key.
-func newHomeShell(t *testing.T) *shell {
-	home := t.TempDir()
-	return &shell{tb: t, dir: home, env: []string{
-		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY=", "HOME=" + home,
-		"XDG_CONFIG_HOME=" + filepath.Join(home, "config"), "XDG_CACHE_HOME=" + filepath.Join(home, "cache"),
-	}}
-}
-
 // wantPrefix runs a command that must succeed quietly with output that starts with prefix.
 func (s *shell) wantPrefix(prefix string, args ...string) {
 	s.tb.Helper()

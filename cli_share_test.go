@@ -15,21 +15,6 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// wantExit runs a command, and checks its exit code and phrases in its output.
-func (s *shell) wantExit(code int, stdin, line string, phrases ...string) (stdout string) {
-	s.tb.Helper()
-	got, stdout, stderr := s.run(stdin, strings.Fields(line)...)
-	if got != code {
-		s.tb.Fatalf("confman %s: got exit code %d, want %d\n%s%s", line, got, code, stdout, stderr)
-	}
-	for _, phrase := range phrases {
-		if !strings.Contains(stdout+stderr, phrase) {
-			s.tb.Errorf("confman %s: want %q in\n%s%s", line, phrase, stdout, stderr)
-		}
-	}
-	return stdout
-}
-
 // TestTeam plays a team whose admin holds no private key, from the first rule to a restore.
 func TestTeam(t *testing.T) {
 	t.Parallel()

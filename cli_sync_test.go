@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -1386,15 +1385,6 @@ func (s *shell) useKubernetes(address string, ca *x509.Certificate, namespace, t
 	s.replaceFile("ca.crt", encodeCertificates(ca))
 	s.replaceFile("namespace", namespace)
 	s.replaceFile("token", token)
-}
-
-// replaceFile replaces a file in the shell's directory atomically, as a kubelet does.
-func (s *shell) replaceFile(name, content string) {
-	path := filepath.Join(s.dir, name)
-	writeFile(s.tb, path+".new", content)
-	if err := os.Rename(path+".new", path); err != nil {
-		s.tb.Fatal(err)
-	}
 }
 
 // startSync runs "confman sync" after useKubernetes, until the test ends.

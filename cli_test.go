@@ -1,16 +1,13 @@
-// Tests of argument parsing, help, times and the log command, and the helpers that run the CLI.
+// Tests of argument parsing, help, times and the log command.
 // Most CLI behavior is tested by the scripts in testdata/script.
 
 package main
 
 import (
 	"bufio"
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"go/build"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,12 +15,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
-	"golang.org/x/sys/unix"
 )
 
 // TestCLI runs the scripts in testdata/script. The README there describes their environment.
@@ -175,173 +170,6 @@ func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
 	if resp.status != want {
 		ts.Fatalf("status %d, want %d", resp.status, want)
 	}
-}
-
-// A shell runs the CLI as a subprocess, with its own directory and environment.
-type shell struct {
-	tb   testing.TB
-	dir  string // working directory, which also holds the cache
-	env  []string
-	ptmx *os.File // the user's side of the latest terminal
-}
-
-// newShell returns a shell that uses the given API key and nodes.
-func newShell(tb testing.TB, key string, nodes ...*node) *shell {
-	tb.Helper()
-	var urls []string
-	for _, n := range nodes {
-		urls = append(urls, n.url)
-	}
-	dir := tb.TempDir()
-	return &shell{tb: tb, dir: dir, env: []string{
-		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=" + strings.Join(urls, ","), "CONFMAN_KEY=" + key,
-		"CI=", "XDG_CACHE_HOME=" + filepath.Join(dir, "cache"),
-	}}
-}
-
-// command returns a CLI command that has not been started.
-func (s *shell) command(args ...string) *exec.Cmd {
-	s.tb.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	cmd := exec.Command(exe, args...)
-	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), childRuntimeEnv(s.tb), s.env)
-	return cmd
-}
-
-// run runs the CLI and returns its exit code and output. It retries after a response timeout, which
-// a busy machine can cause.
-func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr string) {
-	s.tb.Helper()
-	for range 3 {
-		var outBuf, errBuf bytes.Buffer
-		cmd := s.command(args...)
-		cmd.Stdin = strings.NewReader(stdin)
-		cmd.Stdout = &outBuf
-		cmd.Stderr = &errBuf
-		if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
-			s.tb.Fatal(err)
-		}
-		code = cmd.ProcessState.ExitCode()
-		stdout = outBuf.String()
-		stderr = errBuf.String()
-		if !strings.Contains(stderr, "timeout awaiting response headers") {
-			break
-		}
-	}
-	return code, stdout, stderr
-}
-
-// slowServerPattern matches the notes that commands print when the server is slow.
-const slowServerPattern = `write outcome unknown.*|.*; retrying for .*|.*the result may be stale.*`
-
-// benignNotes matches the notes that a successful command may print.
-var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|without -probe, .*|guessing that this is .*|` + slowServerPattern + `)\n`)
-
-// errorText returns stderr without benign notes and without the usage text.
-func errorText(stderr string) string {
-	text, _, _ := strings.Cut(benignNotes.ReplaceAllString(stderr, ""), "Usage: confman ")
-	return text
-}
-
-// isOneLineError reports whether a command printed nothing but a one-line error containing phrase.
-func isOneLineError(stdout, stderr, phrase string) bool {
-	text := errorText(stderr)
-	return stdout == "" && strings.Count(text, "\n") == 1 && strings.Contains(text, phrase)
-}
-
-// mustRun runs a command that must succeed without warnings, and returns its standard output.
-func (s *shell) mustRun(args ...string) string {
-	s.tb.Helper()
-	code, stdout, stderr := s.run("", args...)
-	if code != 0 || benignNotes.ReplaceAllString(stderr, "") != "" {
-		s.tb.Errorf("confman %q: got exit code %d, stderr %q; want silent success", args, code, stderr)
-	}
-	return stdout
-}
-
-// mustFail runs a command that must exit with wantCode and a one-line error containing phrase.
-func (s *shell) mustFail(wantCode int, phrase string, args ...string) {
-	s.tb.Helper()
-	code, stdout, stderr := s.run("", args...)
-	if code != wantCode || !isOneLineError(stdout, stderr, phrase) {
-		s.tb.Errorf("confman %q: got exit code %d, stdout %q, stderr %q; want %d and one line with %q",
-			args, code, stdout, stderr, wantCode, phrase)
-	}
-}
-
-// mustFailAfterPreview is like mustFail, for a command that prints to standard output first.
-func (s *shell) mustFailAfterPreview(t *testing.T, wantCode int, phrase string, args ...string) {
-	t.Helper()
-	code, stdout, stderr := s.run("", args...)
-	if code != wantCode || stdout == "" || !strings.Contains(stderr, phrase) {
-		t.Errorf("confman %q: got exit code %d, stdout %q, stderr %q; want %d, some output and %q",
-			args, code, stdout, stderr, wantCode, phrase)
-	}
-}
-
-// openTerminal opens a pseudoterminal. The test types on ptmx, and the program uses tty.
-func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
-	tb.Helper()
-	ptmx, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	number, err := unix.IoctlGetInt(int(ptmx.Fd()), unix.TIOCGPTN)
-	if err = cmp.Or(err, unix.IoctlSetPointerInt(int(ptmx.Fd()), unix.TIOCSPTLCK, 0)); err != nil {
-		tb.Fatal(err)
-	}
-	tty, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return ptmx, tty
-}
-
-// runInTerminal runs the CLI on a terminal. It calls reply with the output so far until reply
-// returns some text, and then types that text.
-func (s *shell) runInTerminal(reply func(printed string) string, args ...string) (code int, out string) {
-	s.tb.Helper()
-	return s.runInTerminalWithStdin(nil, reply, args...)
-}
-
-// runInTerminalWithStdin is like runInTerminal, but redirects standard input unless stdin is nil.
-func (s *shell) runInTerminalWithStdin(stdin io.Reader, reply func(printed string) string, args ...string) (code int, out string) {
-	s.tb.Helper()
-	ptmx, tty := openTerminal(s.tb)
-	defer ptmx.Close()
-	s.ptmx = ptmx
-	cmd := s.command(args...)
-	cmd.Stdin = tty
-	cmd.Stdout = tty
-	cmd.Stderr = tty
-	if stdin != nil {
-		cmd.Stdin = stdin
-	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: 1}
-	err := cmd.Start()
-	tty.Close()
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill() }).Stop() // in case of an unexpected prompt
-	for b := make([]byte, 4096); ; {                                        // until every process has closed the terminal
-		n, err := ptmx.Read(b)
-		out += string(b[:n])
-		if reply != nil {
-			if text := reply(out); text != "" {
-				ptmx.WriteString(text)
-				reply = nil
-			}
-		}
-		if err != nil {
-			break
-		}
-	}
-	cmd.Wait()
-	return cmd.ProcessState.ExitCode(), out
 }
 
 // TestHelpExamples checks that the help lists each command, and that first examples work as shown.
@@ -770,38 +598,6 @@ func TestKeyOnTerminal(t *testing.T) {
 			t.Errorf("%s: got exit code %d, %q; want a match for %s", step.line, code, out, step.want)
 		}
 	}
-}
-
-// binDir returns a directory for $PATH that holds confman and four helpers for shell scripts:
-//
-//	note TEXT    append a line to the file "notes"
-//	noted TEXT   wait until that file contains TEXT
-//	ready        signal that the test may change a setting
-//	go           wait until the test has done so
-func (s *shell) binDir() string {
-	s.tb.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	dir := filepath.Join(s.dir, "bin")
-	if err := os.Mkdir(dir, 0o700); errors.Is(err, os.ErrExist) {
-		return dir
-	}
-	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil {
-		s.tb.Fatal(err)
-	}
-	for name, script := range map[string]string{
-		"note":  `echo "$*" >>notes`,
-		"ready": `note ready`,
-		"go":    `until [ -e gone ]; do sleep 0.1; done`,
-		"noted": `until grep -qs "$1" notes; do sleep 0.1; done`,
-	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
-			s.tb.Fatal(err)
-		}
-	}
-	return dir
 }
 
 // TestRevertAfterPrompt checks that time at a prompt moves a duration in -revert, but not a time.

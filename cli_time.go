@@ -264,3 +264,5 @@ func formatAge(d time.Duration) string {
 	}
 	return fmt.Sprintf("%d days ago", int(d.Hours()/24))
 }
+
+func formatLocalMinute(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }

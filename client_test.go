@@ -11,8 +11,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/http/httptrace"
-	"net/http/httputil"
-	"net/url"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,30 +20,6 @@ import (
 	"testing/synctest"
 	"time"
 )
-
-// newNodeProxy returns a reverse proxy to a node.
-func newNodeProxy(tb testing.TB, n *node) *httputil.ReverseProxy {
-	tb.Helper()
-	u, err := url.Parse(n.url)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	proxy := httputil.NewSingleHostReverseProxy(u)
-	proxy.ErrorLog = log.New(io.Discard, "", 0) // clients disconnect during long polls
-	return proxy
-}
-
-// newCountingServer starts a mock server that counts its requests.
-func newCountingServer(t *testing.T, handler http.HandlerFunc) (url string, requests *atomic.Int32) {
-	t.Helper()
-	requests = new(atomic.Int32)
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		requests.Add(1)
-		handler(w, r)
-	}))
-	t.Cleanup(srv.Close)
-	return srv.URL, requests
-}
 
 // serveCaptivePortal responds like the sign-in page of a hotel network.
 func serveCaptivePortal(w http.ResponseWriter, _ *http.Request) {

@@ -17,41 +17,6 @@ import (
 	"testing"
 )
 
-// sampleConfig is the three-node configuration from the original specification, verbatim.
-const sampleConfig = `{
-  "Cluster": {
-    "NodeId": "node1",
-    "Nodes": [
-      {"Id": "node1", "Address": "10.0.1.10", "ApiPort": 5000, "RaftPort": 5001},
-      {"Id": "node2", "Address": "10.0.1.11", "ApiPort": 5000, "RaftPort": 5001},
-      {"Id": "node3", "Address": "10.0.1.12", "ApiPort": 5000, "RaftPort": 5001}
-    ]
-  },
-  "Storage": {"DataPath": "./data"},
-  "Auth": {"ApiKeys": [
-    {"Key": "confman_prod_abc123", "Name": "Production Service", "Principal": "svc@prod", "Role": "admin"}
-  ]}
-}
-`
-
-func writeFile(tb testing.TB, path, text string) {
-	tb.Helper()
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		tb.Fatal(err)
-	}
-}
-
-// loadSampleConfig loads sampleConfig with the first occurrence of old replaced by new.
-func loadSampleConfig(tb testing.TB, old, new string) (*config, error) {
-	tb.Helper()
-	if !strings.Contains(sampleConfig, old) {
-		tb.Fatalf("sampleConfig does not contain %q", old)
-	}
-	path := filepath.Join(tb.TempDir(), "sample.json")
-	writeFile(tb, path, strings.Replace(sampleConfig, old, new, 1))
-	return loadConfig(path, "")
-}
-
 // wantConfigError checks for a one-line usage error that names the file, contains want and leaks no
 // credentials.
 func wantConfigError(tb testing.TB, err error, want string) {

@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"maps"
 	"net"
 	"net/http"
@@ -24,10 +25,12 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -758,4 +761,138 @@ func checkThroughProxy(t *testing.T, proxy *node, ns string) {
 	if a := get(next.String(), http.StatusOK, "Accept", "text/plain"); string(a.body) != "k\n" {
 		t.Errorf("second page %s: got %q, want %q", next, a.body, "k\n")
 	}
+}
+
+// decodeDiff decodes the differences in a response.
+func decodeDiff(t *testing.T, resp *httpResponse) (items []difference) {
+	t.Helper()
+	var page struct{ Items []difference }
+	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != 200 {
+		t.Fatalf("got %v (%v), want a diff", resp, err)
+	}
+	return page.Items
+}
+
+// openWatches is an event stream and a long poll that one API key has open on one node.
+type openWatches struct {
+	tb     testing.TB
+	n      *node
+	events chan error         // nil for each event, then the error that ended the stream
+	poll   chan *httpResponse // the long poll's response
+}
+
+// startWatches opens an event stream on ns and a long poll for the missing key "awaited".
+func startWatches(tb testing.TB, n *node, ns, key string) *openWatches {
+	tb.Helper()
+	s, resp, err := openStream(n, ns, "", "X-API-Key", key)
+	if err != nil || resp != nil {
+		tb.Fatalf("opening a stream of %s on %s: %v, %v", ns, n.id, resp, err)
+	}
+	tb.Cleanup(s.close)
+	w := &openWatches{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
+	go func() {
+		for err := error(nil); err == nil; {
+			_, err = s.next()
+			w.events <- err
+		}
+	}()
+	poll := newRawConn(tb, n)
+	poll.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "X-API-Key", key)
+	poll.conn.SetDeadline(time.Time{}) // expect has its own timeout
+	go func() {
+		resp, err := poll.response()
+		if err != nil {
+			resp = &httpResponse{body: []byte(err.Error())}
+		}
+		w.poll <- resp
+	}()
+	return w
+}
+
+// expect waits for the long poll to return status. For a 200 the stream must deliver an event;
+// otherwise it must end cleanly.
+func (w *openWatches) expect(status int) {
+	w.tb.Helper()
+	timeout := time.After(waitTimeout)
+	wantEvent := status == http.StatusOK
+	for done := false; !done; {
+		select {
+		case err := <-w.events:
+			done = err != nil || wantEvent
+			if err != nil && (err != io.EOF || wantEvent) {
+				w.tb.Errorf("stream on %s ended unexpectedly: %v", w.n.id, err)
+			}
+		case <-timeout:
+			w.tb.Fatalf("timed out waiting for the stream on %s", w.n.id)
+		}
+	}
+	select {
+	case resp := <-w.poll:
+		if resp.status != status || (resp.header.Get("WWW-Authenticate") != "") != (status == http.StatusUnauthorized) {
+			w.tb.Errorf("long poll on %s: got %v, want %d", w.n.id, resp, status)
+		}
+	case <-timeout:
+		w.tb.Fatalf("timed out waiting for the long poll on %s", w.n.id)
+	}
+}
+
+// newNodeProxy returns a reverse proxy to a node.
+func newNodeProxy(tb testing.TB, n *node) *httputil.ReverseProxy {
+	tb.Helper()
+	u, err := url.Parse(n.url)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(u)
+	proxy.ErrorLog = log.New(io.Discard, "", 0) // clients disconnect during long polls
+	return proxy
+}
+
+// newCountingServer starts a mock server that counts its requests.
+func newCountingServer(t *testing.T, handler http.HandlerFunc) (url string, requests *atomic.Int32) {
+	t.Helper()
+	requests = new(atomic.Int32)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		handler(w, r)
+	}))
+	t.Cleanup(srv.Close)
+	return srv.URL, requests
+}
+
+// nativeRoutes returns all routes except Consul's, which docs/reference/consul.md and
+// http_consul_test.go cover.
+func nativeRoutes() []route {
+	return slices.DeleteFunc(new(server).routes(), func(rt route) bool {
+		return strings.HasPrefix(rt.pattern, consulPrefix)
+	})
+}
+
+// nativeEndpoints groups nativeRoutes by method and path, as the manual and openapi.json list them.
+func nativeEndpoints() []endpoint { return groupEndpoints(nativeRoutes()) }
+
+// eventIDs returns the IDs of the events in a list or a stream, and a list's next cursor. For an
+// error response it returns the status and the problem type instead.
+func eventIDs(resp *httpResponse) (ids, cursor string) {
+	if resp.status != http.StatusOK {
+		return fmt.Sprint(resp.status, " ", resp.slug()), ""
+	}
+	var all []string
+	if resp.header.Get("Content-Type") == "text/event-stream" {
+		for _, m := range regexp.MustCompile(`(?m)^id: (.*)\nevent: `).FindAllSubmatch(resp.body, -1) {
+			all = append(all, string(m[1]))
+		}
+		return strings.Join(all, " "), ""
+	}
+	var page struct {
+		Items      []eventDoc
+		Pagination struct{ NextCursor string }
+	}
+	if err := json.Unmarshal(resp.body, &page); err != nil {
+		return err.Error(), ""
+	}
+	for _, e := range page.Items {
+		all = append(all, e.ID)
+	}
+	return strings.Join(all, " "), page.Pagination.NextCursor
 }

@@ -28,17 +28,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// nativeRoutes returns all routes except Consul's, which docs/reference/consul.md and
-// http_consul_test.go cover.
-func nativeRoutes() []route {
-	return slices.DeleteFunc(new(server).routes(), func(rt route) bool {
-		return strings.HasPrefix(rt.pattern, consulPrefix)
-	})
-}
-
-// nativeEndpoints groups nativeRoutes by method and path, as the manual and openapi.json list them.
-func nativeEndpoints() []endpoint { return groupEndpoints(nativeRoutes()) }
-
 // keyPattern matches a key as documented, ignoring the length limit and the "." and ".." segments.
 var keyPattern = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7f-\x{9f}]+)*$`)
 

@@ -4,18 +4,12 @@ package main
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"math/big"
 	"net"
 	"net/http"
 	"os"
@@ -26,32 +20,6 @@ import (
 	"testing/synctest"
 	"time"
 )
-
-// writeCertificate writes a self-signed certificate for 127.0.0.1 and its private key to dir.
-func writeCertificate(tb testing.TB, dir string, serial int64) (certFile, keyFile string) {
-	tb.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "confman"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.ParseIP("127.0.0.1")}, IsCA: true, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	text, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	certFile, keyFile = filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
-	writeFile(tb, certFile, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
-	writeFile(tb, keyFile, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: text})))
-	return certFile, keyFile
-}
 
 // TestTLS checks that the API requires TLS 1.2 or later and HTTP/1.1, and that long polls work over
 // it. A new certificate must take effect without a restart or a failed handshake, and a mismatched
@@ -226,58 +194,6 @@ func TestCertificateErrors(t *testing.T) {
 			t.Errorf("with %v left: got log %q, want %q %d times", tc.left, log.String(), tc.message, want)
 		}
 	}
-}
-
-// A testCert is a certificate that can issue others.
-type testCert struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	der  []byte
-}
-
-// issue creates a certificate signed by i, or a self-signed one if i is nil. If change is not nil,
-// it adjusts the template.
-func (i *testCert) issue(tb testing.TB, name string, change func(*x509.Certificate)) *testCert {
-	tb.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true,
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(1, 0, 0),
-	}
-	if change != nil {
-		change(template)
-	}
-	parent, signer := template, key
-	if i != nil {
-		parent, signer = i.cert, i.key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	cert, err := x509.ParseCertificate(der)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return &testCert{cert, key, der}
-}
-
-// write writes the certificate, followed by its intermediates, and its private key.
-func (i *testCert) write(tb testing.TB, certFile, keyFile string, intermediates ...*testCert) {
-	tb.Helper()
-	key, err := x509.MarshalPKCS8PrivateKey(i.key)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	chain := ""
-	for _, c := range append([]*testCert{i}, intermediates...) {
-		chain += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.der}))
-	}
-	writeFile(tb, keyFile, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
-	writeFile(tb, certFile, chain)
 }
 
 // TestRejectedCertificateReload checks that a node keeps its certificate if clients would reject

@@ -5,13 +5,11 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -427,32 +425,6 @@ func TestLongPollAcrossNodes(t *testing.T) {
 			}
 		}
 	}
-}
-
-// eventIDs returns the IDs of the events in a list or a stream, and a list's next cursor. For an
-// error response it returns the status and the problem type instead.
-func eventIDs(resp *httpResponse) (ids, cursor string) {
-	if resp.status != http.StatusOK {
-		return fmt.Sprint(resp.status, " ", resp.slug()), ""
-	}
-	var all []string
-	if resp.header.Get("Content-Type") == "text/event-stream" {
-		for _, m := range regexp.MustCompile(`(?m)^id: (.*)\nevent: `).FindAllSubmatch(resp.body, -1) {
-			all = append(all, string(m[1]))
-		}
-		return strings.Join(all, " "), ""
-	}
-	var page struct {
-		Items      []eventDoc
-		Pagination struct{ NextCursor string }
-	}
-	if err := json.Unmarshal(resp.body, &page); err != nil {
-		return err.Error(), ""
-	}
-	for _, e := range page.Items {
-		all = append(all, e.ID)
-	}
-	return strings.Join(all, " "), page.Pagination.NextCursor
 }
 
 // TestStreamParameters checks where a stream starts and how it is filtered.

@@ -22,32 +22,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
 )
-
-// text returns the contents of a file.
-func text(t testing.TB, path string) string {
-	t.Helper()
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(b)
-}
-
-// glob returns the files that match the patterns, each of which must match some.
-func glob(t *testing.T, patterns ...string) (all []string) {
-	t.Helper()
-	for _, pattern := range patterns {
-		names, err := filepath.Glob(pattern)
-		if err != nil || len(names) == 0 {
-			t.Fatalf("no file matches %s: %v", pattern, err)
-		}
-		all = append(all, names...)
-	}
-	return all
-}
 
 // pages returns the paths of the manual's pages.
 func pages(t *testing.T) []string {
@@ -62,67 +38,6 @@ func manual(t *testing.T) (all string) {
 		all += text(t, page)
 	}
 	return all
-}
-
-// sources returns either the test files or the other Go files, concatenated.
-func sources(t *testing.T, tests bool) (all string) {
-	t.Helper()
-	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range files {
-		if strings.HasSuffix(name, "_test.go") == tests {
-			all += text(t, name)
-		}
-	}
-	return all
-}
-
-// found returns every match of expr's first group, sorted and deduplicated.
-func found(text, expr string) (all []string) {
-	for _, m := range regexp.MustCompile(expr).FindAllStringSubmatch(text, -1) {
-		all = append(all, m[1])
-	}
-	slices.Sort(all)
-	return slices.Compact(all)
-}
-
-// same reports differences between a list from the source and a list from the manual.
-func same(t *testing.T, what string, inSource, inManual []string) {
-	t.Helper()
-	if len(inSource) == 0 {
-		t.Errorf("%s: none found in the source; the test's pattern is out of date", what)
-	}
-	if diff := cmp.Diff(inSource, inManual); diff != "" {
-		t.Errorf("%s (-source +manual):\n%s", what, diff)
-	}
-}
-
-// table returns the trimmed cells of the Markdown table whose first column has the given heading.
-func table(t *testing.T, page, heading string) (rows [][]string) {
-	t.Helper()
-	_, rest, ok := strings.Cut(text(t, page), "\n| "+heading+" |")
-	if !ok {
-		t.Fatalf("%s has no table with the heading %s", page, heading)
-	}
-	for i, line := range strings.Split(rest, "\n") {
-		if i < 2 { // skip the header and separator rows
-			continue
-		}
-		if !strings.HasPrefix(line, "|") {
-			break
-		}
-		cells := strings.Split(strings.Trim(strings.ReplaceAll(line, `\|`, "\x00"), "| "), " | ")
-		for i, c := range cells {
-			cells[i] = strings.ReplaceAll(strings.TrimSpace(c), "\x00", "|")
-		}
-		if slices.Contains(cells, "") {
-			t.Errorf("%s: empty cell in %q", page, line)
-		}
-		rows = append(rows, cells)
-	}
-	return rows
 }
 
 // TestManualRoutes checks that the route table lists every route with its role and parameters.
@@ -287,22 +202,6 @@ func TestOneWayIsTaught(t *testing.T) {
 	}
 }
 
-// helpText returns the output of confman -help.
-func helpText(t *testing.T) string {
-	t.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(exe, "-help")
-	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	return string(out)
-}
-
 // TestManualFiles checks that the manual describes every file in a data directory.
 func TestManualFiles(t *testing.T) {
 	t.Parallel()
@@ -461,26 +360,6 @@ func TestManualHasNoDiary(t *testing.T) {
 			}
 		}
 	}
-}
-
-// metricsOf scrapes a node. It returns the values by series (name and labels) and the types by
-// metric name.
-func metricsOf(t *testing.T, n *node) (values, types map[string]string) {
-	t.Helper()
-	resp, err := do("GET", n.url+"/metrics", readerKey, "")
-	if err != nil || resp.status != http.StatusOK {
-		t.Fatalf("/metrics: %v, %v", resp, err)
-	}
-	values, types = map[string]string{}, map[string]string{}
-	for line := range strings.Lines(string(resp.body)) {
-		if f := strings.Fields(line); f[0] == "#" && f[1] == "TYPE" {
-			types[f[2]] = f[3]
-		} else if f[0] != "#" {
-			i := strings.LastIndexByte(line, ' ')
-			values[line[:i]] = strings.TrimSpace(line[i:])
-		}
-	}
-	return values, types
 }
 
 // TestMetrics checks that metrics reflect a node's activity and that labels leak no stored data.

@@ -15,7 +15,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"math"
 	"math/rand/v2"
 	"net"
@@ -34,7 +33,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -1151,99 +1149,6 @@ func mustContain(tb testing.TB, text string, want ...string) {
 			tb.Errorf("got %q, want it to contain %q", text, substring)
 		}
 	}
-}
-
-// A testStore applies commands to a store without Raft. Every command passes through the log
-// encoding.
-type testStore struct {
-	tb    testing.TB
-	st    *store
-	index uint64
-	now   int64 // time of the latest command; advances one second per command
-}
-
-// newTestStore opens or creates the store in dir.
-func newTestStore(tb testing.TB, dir string) *testStore {
-	tb.Helper()
-	st, _, err := openStore(dir)
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { st.db.Close() }) // Close is idempotent
-	w := &testStore{tb: tb, st: st, index: st.applied().index, now: st.applied().Time}
-	if w.now == 0 {
-		w.now = time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC).UnixNano()
-	}
-	return w
-}
-
-// encodeCommands returns the Raft entry that holds the commands.
-func encodeCommands(cmds []*command) ([]byte, error) {
-	var encoded [][]byte
-	for _, c := range cmds {
-		text, err := encodeCommand(c)
-		if err != nil {
-			return nil, err
-		}
-		encoded = append(encoded, text)
-	}
-	return joinCommands(encoded), nil
-}
-
-// entry returns a log entry that holds cmds, timestamped as by a leader.
-func (w *testStore) entry(cmds ...*command) *raft.Log {
-	w.tb.Helper()
-	w.index++
-	for _, c := range cmds {
-		w.now += int64(time.Second)
-		if c.Time == 0 {
-			c.Time = w.now
-		}
-	}
-	data, err := encodeCommands(cmds)
-	if err != nil {
-		w.tb.Fatal(err)
-	}
-	return &raft.Log{Index: w.index, Type: raft.LogCommand, Data: data}
-}
-
-// apply applies cmds in one transaction, with one log entry each.
-func (w *testStore) apply(cmds ...*command) (results []*result) {
-	w.tb.Helper()
-	out, err := w.st.apply(w.logEntries(cmds...))
-	if err != nil {
-		w.tb.Fatal(err)
-	}
-	for _, o := range out {
-		results = append(results, o.([]*result)...)
-	}
-	return results
-}
-
-// setCommand returns a command that sets a key to a string.
-func setCommand(ns, key, value string) *command {
-	return &command{Op: "set", NS: ns, Changes: []change{{Key: key, Value: &value, Type: "string"}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
-}
-
-// deleteCommand returns a command that deletes a key.
-func deleteCommand(ns, key string) *command {
-	return &command{Op: "delete", NS: ns, Changes: []change{{Key: key}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
-}
-
-// newReadOnlyServer returns an in-process server that serves ?stale reads from a testStore.
-func newReadOnlyServer(w *testStore) *server {
-	cfg := defaultConfig()
-	cfg.Cluster.NodeId = "node1"
-	cfg.Auth.ApiKeys = []keyConfig{{Key: adminKey, Name: "Operators", Role: "admin"}}
-	log := slog.New(slog.DiscardHandler)
-	d := newDisk(w.st.dir, 1, log, func(err error) { w.tb.Error(err) })
-	s := newServer(cfg, log)
-	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
-	n.network = new(network)
-	w.st.incomplete = false
-	s.startServing(w.st, n)
-	s.auth.keysSynced.Store(true)
-	return s
 }
 
 // waitForFailure expects the process to exit with status 1, and returns its final error message.

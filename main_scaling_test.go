@@ -79,8 +79,6 @@ func newScalingShell(tb testing.TB) (*node, *shell, *age.X25519Identity) {
 	return n, s, id
 }
 
-func (s *shell) writeText(name, text string) { writeFile(s.tb, filepath.Join(s.dir, name), text) }
-
 // timeCommand runs a command that must succeed and print phrase, and returns how long it took.
 func (s *shell) timeCommand(phrase string, args ...string) time.Duration {
 	s.tb.Helper()

@@ -16,15 +16,6 @@ import (
 	"testing"
 )
 
-// filesIn returns the names in a directory.
-func filesIn(dir string) (names []string) {
-	entries, _ := os.ReadDir(dir)
-	for _, e := range entries {
-		names = append(names, e.Name())
-	}
-	return names
-}
-
 // TestOverlappingBackups runs one backup while another to the same file is half done.
 func TestOverlappingBackups(t *testing.T) {
 	t.Parallel()

@@ -4,15 +4,12 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -20,48 +17,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// writeNodeConfigs gives each node its own copy of the configuration file, as modified by f.
-func (c *cluster) writeNodeConfigs(f func(n *node, doc map[string]any)) {
-	c.tb.Helper()
-	text, err := json.Marshal(c.doc)
-	if err != nil {
-		c.tb.Fatal(err)
-	}
-	for _, n := range c.nodes {
-		var doc map[string]any
-		if err := json.Unmarshal(text, &doc); err != nil {
-			c.tb.Fatal(err)
-		}
-		f(n, doc)
-		nodeText, err := json.Marshal(doc)
-		path := filepath.Join(c.dir, n.id+".json")
-		if err := errors.Join(err, os.WriteFile(path, nodeText, 0o600)); err != nil {
-			c.tb.Fatal(err)
-		}
-		n.args = []string{"-config", path, "-node", n.id}
-	}
-}
-
-func (n *node) ports() (api, raft int) {
-	_, a, _ := strings.Cut(n.api, ":")
-	_, r, _ := strings.Cut(n.raft, ":")
-	api, _ = strconv.Atoi(a)
-	raft, _ = strconv.Atoi(r)
-	return api, raft
-}
-
 // assignNewPorts moves a node to free ports. The caller must update its configuration.
 func (n *node) assignNewPorts() {
 	n.tb.Helper()
 	api, raft := freePort(n.tb), freePort(n.tb)
 	n.api, n.raft = fmt.Sprintf("127.0.0.1:%d", api), fmt.Sprintf("127.0.0.1:%d", raft)
 	n.url = "http://" + n.api
-}
-
-// configEntry returns the node's entry for Cluster.Nodes.
-func (n *node) configEntry(address string) map[string]any {
-	api, raft := n.ports()
-	return map[string]any{"Id": n.id, "Address": address, "ApiPort": api, "RaftPort": raft}
 }
 
 // memberBody returns the body of the PUT that adds the node. extra holds additional JSON fields.
@@ -96,25 +57,6 @@ func (c *cluster) startJoiningNode(id string, peer *node) *node {
 	return n
 }
 
-// waitForStatus waits until /health/ready returns status with a reason that contains part.
-func (n *node) waitForStatus(tb testing.TB, status int, part string) {
-	tb.Helper()
-	eventually(tb, waitTimeout, func() error {
-		if code, st, err := n.status(); err != nil || code != status || !strings.Contains(st.Reason, part) {
-			return fmt.Errorf("%s: got %d %+v (%v), want %d and the reason %q", n.id, code, st, err, status, part)
-		}
-		return nil
-	})
-}
-
-// wipe deletes the data directory of a stopped node.
-func (n *node) wipe() {
-	n.tb.Helper()
-	if err := os.RemoveAll(n.data); err != nil {
-		n.tb.Fatal(err)
-	}
-}
-
 // clusterDoc is the response of GET /api/v1/cluster.
 type clusterDoc struct {
 	LeaderID       string
@@ -130,36 +72,6 @@ type nodeRowDoc struct {
 	StalenessMs, LastContactMs, DiskFreeBytes int64
 }
 
-func (n *node) clusterStatus(tb testing.TB) (doc clusterDoc) {
-	tb.Helper()
-	a, err := do("GET", n.url+"/api/v1/cluster", readerKey, "")
-	if err != nil || a.status != http.StatusOK {
-		tb.Fatalf("GET /api/v1/cluster at %s: %v, %v", n.id, a, err)
-	}
-	if err := json.Unmarshal(a.body, &doc); err != nil {
-		tb.Fatal(err)
-	}
-	return doc
-}
-
-// waitForMembers waits until the node lists exactly these members. A trailing "-" marks a nonvoter.
-func (n *node) waitForMembers(tb testing.TB, want ...string) {
-	tb.Helper()
-	eventually(tb, waitTimeout, func() error {
-		var got []string
-		for _, row := range n.clusterStatus(tb).Nodes {
-			if !row.Voter {
-				row.ID += "-"
-			}
-			got = append(got, row.ID)
-		}
-		if !slices.Equal(want, got) {
-			return fmt.Errorf("%s: got members %q, want %q", n.id, got, want)
-		}
-		return nil
-	})
-}
-
 // addMember adds target to the cluster through n. extra is passed to memberBody.
 func (n *node) addMember(tb testing.TB, target *node, extra string) {
 	tb.Helper()
@@ -173,22 +85,6 @@ func (n *node) addMember(tb testing.TB, target *node, extra string) {
 		}
 		return nil
 	})
-}
-
-// moveLeader transfers leadership to target through n.
-func (n *node) moveLeader(tb testing.TB, target *node) {
-	tb.Helper()
-	var a *httpResponse
-	eventually(tb, waitTimeout, func() error { // the transfer can time out on a busy machine
-		a = n.request(tb, "POST", "/api/v1/cluster/leader", `{"node":"`+target.id+`"}`)
-		if a.status >= 500 {
-			return fmt.Errorf("POST leader %s at %s: %v", target.id, n.id, a)
-		}
-		return nil
-	})
-	if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`{"leaderId":"`+target.id+`","term":`)) {
-		tb.Fatalf("POST leader %s at %s: %v", target.id, n.id, a)
-	}
 }
 
 // wantMembershipError checks that a membership request is rejected as not applied, with the given

@@ -25,9 +25,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// otherSecret is a valid secret that test clusters do not have initially.
-const otherSecret = "8d1f0c6a4be27395d08a1c5e7f3b6294c7e0a9d85b1432f6e4a7c8905d6b1f23"
-
 // parseTestSecrets parses secrets in the format of the configuration file.
 func parseTestSecrets(tb testing.TB, texts ...string) (all []nodeSecret) {
 	tb.Helper()

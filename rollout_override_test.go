@@ -588,17 +588,6 @@ func TestNowWithoutGroup(t *testing.T) {
 	s.wantExit(1, "", "set "+synced+" LEVEL=2 -now -wait 1s", "confman sync", "secret/web@shop")
 }
 
-// waitForWarmUp waits until the leader has had time to hear from every group.
-func (n *node) waitForWarmUp(tb testing.TB) {
-	tb.Helper()
-	eventually(tb, waitTimeout, func() error {
-		if !n.rollouts(tb, adminKey, "").Known {
-			return fmt.Errorf("the leader is new")
-		}
-		return nil
-	})
-}
-
 // TestNowWithAllow checks that the writer of a limited layer cannot skip the checks.
 func TestNowWithAllow(t *testing.T) {
 	t.Parallel()

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -16,17 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 )
-
-// listPrograms returns the programs that n lists for a namespace.
-func (n *node) listPrograms(tb testing.TB, ns string) (programs []runningProgram) {
-	tb.Helper()
-	resp := n.request(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
-	var page struct{ Items []runningProgram }
-	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK {
-		tb.Fatalf("programs of %s: %v (%v)", ns, resp, err)
-	}
-	return page.Items
-}
 
 // TestPrograms checks that every node lists a report sent to any node, that reports of different
 // actors stay separate, and that invalid reports are rejected.
@@ -216,19 +204,6 @@ func TestProgramsBounded(t *testing.T) {
 	if !storedInFull("later", "greedy") {
 		t.Error("evicted programs still count against the budget")
 	}
-}
-
-// waitForPrograms waits until the output of "confman programs" matches a regular expression. It
-// polls slowly to save CPU time, because some states take 10s to reach.
-func (s *shell) waitForPrograms(ns, want string) {
-	s.tb.Helper()
-	eventually(s.tb, waitTimeout, func() error {
-		if _, out, stderr := s.run("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
-			time.Sleep(250 * time.Millisecond)
-			return fmt.Errorf("confman programs: got stdout %q, stderr %q; want a match for %s", out, stderr, want)
-		}
-		return nil
-	})
 }
 
 // TestRunReportsState checks that "confman programs" shows the states that a supervisor reports.

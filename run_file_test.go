@@ -12,14 +12,6 @@ import (
 	"testing"
 )
 
-// checkFile expects a file in the service's directory to hold want.
-func (svc *service) checkFile(name, want string) {
-	svc.tb.Helper()
-	if got, err := os.ReadFile(filepath.Join(svc.cmd.Dir, name)); string(got) != want {
-		svc.tb.Errorf("%s holds %q (%v), want %q", name, got, err, want)
-	}
-}
-
 // mustFailRollout runs a command with -wait, which must fail with the phrase.
 func (s *shell) mustFailRollout(phrase string, args ...string) {
 	s.tb.Helper()

@@ -13,31 +13,6 @@ import (
 	"testing"
 )
 
-// startRolling starts an instance of noteScript on a host of its own, and so without a cache.
-func startRolling(t *testing.T, key string, n *node, args ...string) *service {
-	t.Helper()
-	s := newShell(t, key, n)
-	s.env = append(s.env, "HOME="+s.dir)
-	return s.startService(slices.Concat([]string{"-rolling", "-healthy", "1s"}, args, []string{"--", "sh", "-c", noteScript})...)
-}
-
-// waitForStarts waits until the instances have noted exactly want, in any order.
-func waitForStarts(t *testing.T, instances []*service, want ...string) {
-	t.Helper()
-	slices.Sort(want)
-	eventually(t, waitTimeout, func() error {
-		var got []string
-		for _, svc := range instances {
-			got = append(got, strings.Join(svc.readNotes(), " "))
-		}
-		slices.Sort(got)
-		if !slices.Equal(got, want) {
-			return fmt.Errorf("got starts %q, want %q", got, want)
-		}
-		return nil
-	})
-}
-
 // TestRunRolling follows a group whose API key is a reader's through a bad change that stays stored.
 func TestRunRolling(t *testing.T) {
 	t.Parallel()

@@ -4,17 +4,14 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -27,70 +24,6 @@ import (
 	"filippo.io/age/armor"
 	"golang.org/x/sys/unix"
 )
-
-// newAgeKey switches the shell to a private key file, creating it if necessary, and returns the
-// public key.
-func (s *shell) newAgeKey(name string) (public string) {
-	s.tb.Helper()
-	file := filepath.Join(s.dir, name)
-	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+file)
-	_, public, _ = s.run("", "-keygen", "age")
-	if !strings.HasPrefix(public, "age1") {
-		s.tb.Fatalf("-keygen age: got %q, want a public key", public)
-	}
-	if again := s.mustRun("-keygen", "age"); again != public {
-		s.tb.Errorf("second -keygen age: got %q, want %q", again, public)
-	}
-	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-		s.tb.Errorf("private key file: got %v, %v; want mode 0600", info, err)
-	}
-	return strings.TrimSpace(public)
-}
-
-// okWithStderr runs a command that must succeed and print a phrase to standard error.
-func (s *shell) okWithStderr(phrase, stdin string, args ...string) {
-	s.tb.Helper()
-	if code, _, stderr := s.run(stdin, args...); code != 0 || !strings.Contains(stderr, phrase) {
-		s.tb.Errorf("confman %q: got exit code %d, %q; want 0 and %q", args, code, stderr, phrase)
-	}
-}
-
-// resetHome gives the shell an empty home directory, outside CI and containers.
-func (s *shell) resetHome() {
-	home := s.tb.TempDir()
-	s.env = append(s.env, "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, "config"),
-		"CI=", "TEST_IS_HOST=1", "KUBERNETES_SERVICE_HOST=", "CONFMAN_AGE_KEY_FILE=")
-}
-
-// replyTo returns a callback for runInTerminal that types reply once prompt has appeared.
-func replyTo(prompt, reply string) func(string) string {
-	return func(printed string) string {
-		if strings.Contains(printed, prompt) {
-			return reply
-		}
-		return ""
-	}
-}
-
-// checkTextAbsent returns an error if a file under dir contains text, or if there are no files.
-func checkTextAbsent(text, dir string) error {
-	files := 0
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() {
-			return err
-		}
-		files++
-		data, err := os.ReadFile(path)
-		if bytes.Contains(data, []byte(text)) {
-			return fmt.Errorf("%s contains %q", path, text)
-		}
-		return err
-	})
-	if err == nil && files == 0 {
-		return fmt.Errorf("%s contains no files", dir)
-	}
-	return err
-}
 
 func checkNoPlaintext(t *testing.T, dirs ...string) {
 	t.Helper()
@@ -246,17 +179,6 @@ func TestSecretPrompt(t *testing.T) {
 	s.wantInTerminal(0, "PASSWORD='(sealed)'", nil, "get", "typed")
 }
 
-// wantInTerminal runs a command on a terminal, checks its exit code and a phrase in its output, and
-// returns the output.
-func (s *shell) wantInTerminal(wantCode int, phrase string, reply func(string) string, args ...string) string {
-	s.tb.Helper()
-	code, out := s.runInTerminal(reply, args...)
-	if code != wantCode || !strings.Contains(out, phrase) {
-		s.tb.Errorf("confman %q: got exit code %d, %q; want %d and %q", args, code, out, wantCode, phrase)
-	}
-	return out
-}
-
 // TestReplacementPrompts checks that import offers to replace a secret along with its user name, and
 // that set offers to encrypt what replaces a placeholder or a deleted secret.
 func TestReplacementPrompts(t *testing.T) {
@@ -376,25 +298,6 @@ func TestOfferEncryption(t *testing.T) {
 }
 
 // Tests of labels, and of the guarantee that re-encryption adds only recipients who were named.
-
-func newIdentity(tb testing.TB) *age.X25519Identity {
-	tb.Helper()
-	id, err := age.GenerateX25519Identity()
-	if err != nil {
-		tb.Fatal(err)
-	}
-	return id
-}
-
-// openWith decrypts a secret without any of Confman's code.
-func openWith(id age.Identity, secret string) (plaintext string, ok bool) {
-	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), id)
-	if err != nil {
-		return "", false
-	}
-	b, err := io.ReadAll(r)
-	return string(b), err == nil
-}
 
 func armored(raw string) string {
 	var b strings.Builder

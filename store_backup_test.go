@@ -6,13 +6,11 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -21,56 +19,6 @@ import (
 
 	"go.etcd.io/bbolt"
 )
-
-// A testBackup is a backup file and the values in its header.
-type testBackup struct {
-	file, hash string
-	revision   uint64
-}
-
-// backup downloads a backup and verifies its header line and HTTP headers.
-func (n *node) backup(tb testing.TB, query string) (b testBackup) {
-	tb.Helper()
-	resp := n.request(tb, "GET", "/api/v1/backup"+query, "")
-	line, state, _ := bytes.Cut(resp.body, []byte("\n"))
-	size, sum := 0, ""
-	_, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum)
-	if err != nil || resp.status != http.StatusOK {
-		tb.Fatalf("backup from %s: got %d %.300q (%v), want 200 and a header line", n.id, resp.status, line, err)
-	}
-	if got := sha256.Sum256(state); size != len(state) || sum != hex.EncodeToString(got[:]) {
-		tb.Errorf("header %q does not match the %d bytes with SHA-256 %x that follow", line, len(state), got)
-	}
-	for name, want := range map[string]string{
-		"Content-Type":        "application/octet-stream",
-		"Content-Disposition": fmt.Sprintf(`attachment; filename="confman-%d.backup"`, b.revision),
-		"Confman-Revision":    fmt.Sprint(b.revision),
-		"Cache-Control":       "no-store",
-	} {
-		if got := resp.header.Get(name); got != want {
-			tb.Errorf("%s: got %q, want %q", name, got, want)
-		}
-	}
-	b.file = filepath.Join(tb.TempDir(), "confman.backup")
-	if err := os.WriteFile(b.file, resp.body, 0o600); err != nil {
-		tb.Fatal(err)
-	}
-	return b
-}
-
-// entriesByKey returns the node's local copy of a namespace.
-func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
-	tb.Helper()
-	all := map[string]entryDoc{}
-	for _, raw := range n.listAll(tb, "/api/v1/config/"+ns, url.Values{"stale": {""}}) {
-		var e entryDoc
-		if err := json.Unmarshal(raw, &e); err != nil {
-			tb.Fatal(err)
-		}
-		all[e.Key] = e
-	}
-	return all
-}
 
 // TestBackup takes a backup from each node under load, and checks that each is consistent with one
 // revision. A cluster restored from one must have that revision's keys, audit log and hashes. The

@@ -1,0 +1,65 @@
+// "confman backup" downloads a backup.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+)
+
+// backupCmd is "confman backup".
+type backupCmd struct {
+	*cli
+	stale bool
+}
+
+func (c *backupCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.stale, "stale", false, "back up one node without a quorum; recent changes may be missing")
+}
+
+func (c *backupCmd) check(args []string) error {
+	if args[0] == "-" {
+		return errors.New("cannot write a backup to standard output")
+	}
+	return nil
+}
+
+// run downloads a backup, and replaces the file only after verifying it.
+func (c *backupCmd) run(ctx context.Context, args []string) error {
+	name := args[0]
+	if info, err := os.Stat(name); err == nil {
+		if !info.Mode().IsRegular() { // never replace a device
+			return usageErrorf("%s is not a regular file; specify a file such as confman.backup", name)
+		}
+		if name, err = filepath.EvalSymlinks(name); err != nil {
+			return err
+		}
+	} else if _, err := os.Readlink(name); err == nil { // the link's target does not exist yet
+		name = resolveSymlinks(name)
+	}
+	backup, err := c.openBackup(ctx, c.stale)
+	if errors.Is(err, errUnavailable) && !c.stale {
+		return fmt.Errorf(`%w; if quorum is lost, "confman backup -stale" backs up this node's data`, err)
+	}
+	if err != nil {
+		return err
+	}
+	defer backup.Close()
+	var header backupHeader
+	err = fileOptions{private: true}.replace(name, func(f *os.File) (err error) {
+		if header, err = verifyBackup(io.TeeReader(backup, f), io.Discard); err != nil {
+			return fmt.Errorf("%w; %s is unchanged", err, name)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	fmt.Printf("revision %d is in %s\n", header.revision, name)
+	return nil
+}

@@ -1,0 +1,405 @@
+// "confman copy" copies settings between namespaces. The server computes the changes; see
+// audit_history.go.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// copyCmd is "confman copy". It re-encrypts secrets for the recipients of the target.
+type copyCmd struct {
+	*cli
+	from    reference
+	missing bool
+}
+
+func (c *copyCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.missing, "missing", false, "copy only the keys that the target lacks")
+}
+
+func (c *copyCmd) check(args []string) (err error) {
+	if c.from, err = parseArgReference(args[0], time.Now()); err != nil {
+		return err
+	}
+	if !validNamespace(c.from.ns) || strings.Contains(args[1], "/") {
+		return errors.New("FROM and TO must each be one namespace")
+	}
+	return rejectPast(args[1])
+}
+
+func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
+	w := writeRequest{ns: args[1]}
+	for _, name := range args[2:] {
+		key, err := c.resolveKey(ctx, c.from, name)
+		if err != nil {
+			return err
+		}
+		w.keys = append(w.keys, key)
+	}
+	// The secrets are encrypted for one state of the source, so the copy must read the same state.
+	if w.from, err = c.resolveReference(ctx, c.from, linearizable); err != nil {
+		return err
+	}
+	target, err := c.readForUpdate(ctx, w.ns)
+	if err != nil {
+		return err
+	}
+	keys := w.keys
+	if keys == nil || c.missing {
+		if keys, err = c.listKeyNames(ctx, w.from, linearizable); err != nil {
+			return err
+		}
+	}
+	w.ifRevisions, w.overrides = target.dependencies(keys), map[string]*string{}
+	if c.missing {
+		excludeExisting(&w, keys, target)
+	}
+	return c.copy(ctx, w, keys, target)
+}
+
+// excludeExisting limits a copy to the source's keys that the target lacks. Any new key may be another
+// spelling of one of them, so the copy requires that the whole target is unchanged.
+func excludeExisting(w *writeRequest, keys []string, target namespaceData) {
+	source := map[string]string{} // each key is its own value
+	for _, key := range keys {
+		source[key] = key
+	}
+	w.ifMatch = &target.version
+	for _, row := range alignSettings(source, target.values()) {
+		if !slices.Contains(row.values, nil) {
+			w.overrides[*row.values[0]] = nil
+		}
+	}
+}
+
+// copy previews and performs a copy of keys, whose source is pinned to a revision.
+func (c *copyCmd) copy(ctx context.Context, w writeRequest, keys []string, target namespaceData) error {
+	w.replaceEmpty = true
+	preview, err := c.preview(ctx, w)
+	if err != nil {
+		return err
+	}
+	spellings, err := targetSpellings(keys, preview.Items, target)
+	if err != nil {
+		return err
+	}
+	verbatim, err := c.verbatimCopies(ctx, w, target.entries)
+	if err != nil {
+		return err
+	}
+	copied := slices.DeleteFunc(slices.Concat(preview.Items, verbatim), func(d difference) bool {
+		if c.missing && spellings[d.Key] != "" {
+			w.overrides[d.Key] = nil
+			return true
+		}
+		return d.To == nil // an empty parent
+	})
+	patch, err := c.secretsForCopy(ctx, w, copied, target, spellings)
+	if err != nil {
+		return err
+	}
+	maps.Copy(w.overrides, patch)
+	if w.keys != nil && patch[recipientsKey] != nil {
+		w.keys = append(w.keys, recipientsKey)
+	}
+
+	// A server cannot copy to another key.
+	own := slices.DeleteFunc(copied, func(d difference) bool { return spellings[d.Key] == "" })
+	if len(own) > 0 {
+		if w, err = c.asBatch(ctx, w, own, target, spellings); err != nil {
+			return err
+		}
+	}
+	err = c.confirmAndWrite(ctx, w, "")
+	if len(patch) > 0 && errors.Is(err, errTooLarge) {
+		return fmt.Errorf("%w; copy the secrets a few keys at a time", err)
+	}
+	return err
+}
+
+// targetSpellings returns, for each key that a copy of keys would add, the key under which the target
+// already has that setting, if any.
+func targetSpellings(keys []string, preview []difference, target namespaceData) (map[string]string, error) {
+	untouched, added := maps.Clone(target.entries), map[string]entry{}
+	for _, key := range keys {
+		delete(untouched, key)
+	}
+	for _, d := range preview {
+		if d.From == nil {
+			added[d.Key] = *d.To
+		}
+		delete(untouched, d.Key) // it may be an empty parent
+	}
+	spellings, err := respell(untouched, added, settingID)
+	if err != nil {
+		return nil, describeProblem(err)
+	}
+	secrets, err := secretSpellings(namespaceData{entries: untouched}.typedValues(), added)
+	if err != nil {
+		return nil, describeProblem(err)
+	}
+	maps.Copy(spellings, secrets)
+	for _, same := range groupKeys(spellings, func(key string) string { return spellings[key] }) {
+		if len(same) > 1 {
+			return nil, fmt.Errorf("%s and %s both refer to the key %s; copy only one", same[0], same[1], spellings[same[0]])
+		}
+	}
+	return spellings, nil
+}
+
+// asBatch returns one write that makes the changes of a copy, including those in own, which the server
+// cannot derive.
+func (c *copyCmd) asBatch(ctx context.Context, w writeRequest, own []difference, target namespaceData, spellings map[string]string) (
+	writeRequest, error,
+) {
+	var changes []change
+	var respelled []string
+	var unmodified []difference // they have the source's value
+	rest := w
+	rest.overrides = maps.Clone(w.overrides)
+	for _, d := range own {
+		rest.overrides[d.Key] = nil
+		ch := d.change()
+		if secret, isOverridden := w.overrides[d.Key]; isOverridden {
+			ch.Value, ch.Type = secret, "string"
+		} else {
+			unmodified = append(unmodified, d)
+		}
+		if key, ok := spellings[d.Key]; ok {
+			ch.Key, respelled = key, append(respelled, d.Key+" as "+key)
+		}
+		if ch.Value != nil { // otherwise the target already has this secret
+			changes = append(changes, ch)
+		}
+	}
+	if respelled != nil {
+		warnf("using the existing spelling of the same setting: %s", joinKeys(respelled))
+	}
+
+	preview, err := c.preview(ctx, rest)
+	if err != nil {
+		return w, err
+	}
+	c.printNewNotes(preview.Notes...)
+	for _, d := range preview.Items {
+		changes = append(changes, d.change())
+	}
+	return newWrite(w.ns, target, changes), c.warnReadmitted(ctx, w, slices.Concat(preview.Items, unmodified))
+}
+
+// verbatimCopies returns the source's secrets that the target already has as the same ciphertext,
+// still labelled for the source.
+func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map[string]entry) (copies []difference, err error) {
+	for _, key := range slices.Sorted(maps.Keys(target)) {
+		old := target[key]
+		isSelected := !c.missing && (w.keys == nil || slices.Contains(w.keys, key))
+		if !isSelected || w.ns == w.from.ns || !isEncrypted(old.Value) || readLabel(old.Value).ns != w.from.ns {
+			continue
+		}
+		e, err := c.getEntry(ctx, w.from, key)
+		if err != nil && !isNotFound(err) && !errors.Is(err, errGone) { // the copy skips a redacted value
+			return nil, err
+		}
+		if e.Value == old.Value && e.Type == old.Type {
+			copies = append(copies, difference{Key: key, From: &old, To: &e})
+		}
+	}
+	return copies, nil
+}
+
+// secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
+// encrypted for the recipients of the target, and nil for a secret that the target already has. It
+// also encrypts plain values that replace a secret. spellings is the result of targetSpellings.
+func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target namespaceData, spellings map[string]string) (
+	map[string]*string, error,
+) {
+	recipients, err := c.recipientsForCopy(ctx, w, changes)
+	if err != nil {
+		return nil, err
+	}
+	s := newSecretCopy(w, recipients, target)
+	for _, d := range changes { // the source's plaintext is no more secret than the target's
+		s.exposed.add(cmp.Or(spellings[d.Key], d.Key), d.To.Value)
+	}
+	predecessor := predecessors(target)
+	for _, d := range changes {
+		targetKey := cmp.Or(spellings[d.Key], d.Key)
+		old := predecessor(targetKey)
+		if err := s.add(d, targetKey, old); err != nil {
+			return nil, err
+		}
+		if _, isStored := s.patch[d.Key]; isStored && c.now && old.Key == d.Key {
+			s.patch[d.Key] = &old.Value // -now delivers only the values that a write names
+		}
+	}
+	encrypted, err := recipients.encryptAll(s.plaintexts, s.labels)
+	if err != nil {
+		return nil, err
+	}
+	for key, value := range encrypted {
+		s.patch[key] = &value
+	}
+
+	for _, key := range s.replaced {
+		warnf("this replaces the secret %s in %s", key, w.ns)
+	}
+	if len(s.plaintexts) > 0 {
+		warnf("%s", recipients)
+	}
+	return s.patch, c.warnCopyRecipients(ctx, w, changes, recipients, s.previous)
+}
+
+// A secretCopy collects what a copy does with each secret. Its maps are by the key in the source.
+type secretCopy struct {
+	from       string
+	recipients recipientSet // of the target
+	exposed    exposedValues
+
+	patch      map[string]*string // the result of secretsForCopy
+	plaintexts map[string]string  // to encrypt
+	labels     map[string]label
+	previous   map[string]entry // the secret whose recipients already have access
+	replaced   []string         // the target's secrets that get another value
+}
+
+func newSecretCopy(w writeRequest, recipients recipientSet, target namespaceData) *secretCopy {
+	s := &secretCopy{
+		from: w.from.ns, recipients: recipients, exposed: exposedValues{},
+		patch: map[string]*string{}, plaintexts: map[string]string{}, labels: map[string]label{}, previous: map[string]entry{},
+	}
+	for key, e := range target.entries {
+		s.exposed.add(key, e.Value)
+	}
+	return s
+}
+
+// add plans the copy of one setting to targetKey, where it takes the place of old.
+func (s *secretCopy) add(d difference, targetKey string, old entry) error {
+	to, l := s.recipients.ns, readLabel(d.To.Value)
+	isSecret, replacesSecret := isEncrypted(d.To.Value), isEncrypted(old.Value)
+	if !isSecret && !replacesSecret {
+		return nil
+	}
+	if l.isForeign(s.from) && l.ns != to {
+		return fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
+			d.Key, s.from, l.ns)
+	}
+	if replacesSecret && targetKey != old.Key && targetKey != envName(old.Key) {
+		warnf(`%s does not replace the secret %s in %s; to change that, run "confman set %[3]s -secret %[4]s"`,
+			d.Key, old.Key, to, shellArgs(old.Key))
+	} else if replacesSecret && old.Value != d.To.Value {
+		s.replaced = append(s.replaced, old.Key)
+	}
+	value, ok, err := s.plaintext(d)
+	if !ok {
+		return err
+	}
+	if replacesSecret && !readLabel(old.Value).isForeign(to) && secretEquals(old.Value, value) {
+		s.patch[d.Key] = nil
+		s.replaced = withoutStrings(s.replaced, []string{old.Key})
+		return nil
+	}
+
+	if isSecret && !l.exists() {
+		warnf("%s", unlabelledNote(*d.To))
+	}
+	l, previous := l.reencrypted(to, s.recipients.publicKeys()), *d.To
+	if !isSecret {
+		l.setAt, previous = time.Now(), old
+	}
+	l.mustRotate = l.mustRotate || s.exposed.has(targetKey, value)
+	l.typ = cmp.Or(l.typ, d.To.Type)
+	s.plaintexts[d.Key] = value
+	s.labels[d.Key] = l
+	s.previous[d.Key] = previous
+	return nil
+}
+
+// plaintext returns the value to encrypt for the target. If ok is false and there is no error, the
+// ciphertext is copied unchanged.
+func (s *secretCopy) plaintext(d difference) (value string, ok bool, err error) {
+	if !isEncrypted(d.To.Value) {
+		return d.To.Value, true, nil
+	}
+	to := s.recipients
+	if len(to.keys) == 0 || readLabel(d.To.Value).isForeign(s.from) { // the server adds a note
+		return "", false, nil
+	}
+	value, err = decryptSecret(d.To.Value)
+	switch {
+	case err == nil:
+		return value, true, nil
+	case to.isManaged:
+		return "", false, fmt.Errorf("nothing was changed: cannot re-encrypt %s for the sharing rules of %s: %w", d.Key, to.ns, err)
+	case to.initial == "": // otherwise the target inherits the source's recipients
+		warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, to.ns, err)
+	}
+	return "", false, nil
+}
+
+// warnCopyRecipients names those who gain access through a copy. previous is as in secretCopy.
+func (c *copyCmd) warnCopyRecipients(ctx context.Context, w writeRequest, changes []difference, to recipientSet, previous map[string]entry) error {
+	if to.initial != "" {
+		r, err := c.loadRoster(ctx)
+		if err != nil {
+			return err
+		}
+		warnf("%s inherits the recipients %s", w.ns, r.describeAll(to.publicKeys()))
+	}
+	if to.isManaged {
+		to.warnGains(previous)
+		return nil
+	}
+	listNS := w.ns
+	if to.initial != "" || w.keys != nil && slices.ContainsFunc(changes, isRecipientList) {
+		listNS = w.from.ns
+	}
+	return c.warnNewRecipients(ctx, to.publicKeys(), listNS, previous)
+}
+
+func isRecipientList(d difference) bool { return d.Key == recipientsKey }
+
+// recipientsForCopy returns the recipients of a copy's target. A target that has none and receives
+// secrets inherits those of the source.
+func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes []difference) (recipientSet, error) {
+	list := ""
+	if i := slices.IndexFunc(changes, isRecipientList); i >= 0 {
+		list = changes[i].To.Value
+	}
+	target, err := c.loadRecipients(ctx, reference{ns: w.ns}, list)
+	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isEncrypted(d.To.Value) })
+	if err != nil || target.isStored() || !hasSecrets {
+		target.initial = ""
+		return target, err
+	}
+	source, err := c.loadRecipients(ctx, w.from, "")
+	if errors.Is(err, errGone) {
+		return target, fmt.Errorf("nothing was changed: the recipient list of %s was redacted; set %s in %s first",
+			w.from, recipientsKey, w.ns)
+	}
+	if err != nil {
+		return target, err
+	}
+	// Prefer the source's current list, because a past one may include someone who was removed.
+	inherited, err := c.storedList(ctx, reference{ns: w.from.ns}, recipientsKey)
+	if err != nil {
+		return target, err
+	}
+	if source.isManaged || inherited == nil && (source.isStored() || len(target.always) > 0) {
+		inherited = source.publicKeys()
+	}
+	target, err = target.startingWith(inherited)
+	if !source.isStored() {
+		target.initial = ""
+	}
+	return target, err
+}

@@ -1,0 +1,195 @@
+// "confman export" writes merged layers as a file.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// exportCmd is "confman export".
+type exportCmd struct {
+	*cli
+	format  fileFormat
+	outFile string
+	hide    bool // replace secrets with a placeholder
+	expand  bool
+	refs    references
+}
+
+func (c *exportCmd) register(f *flag.FlagSet) {
+	registerFormat(f, &c.format)
+	f.StringVar(&c.outFile, "o", "-", "replace this `file` atomically; - is standard output")
+	f.BoolVar(&c.hide, "hide", false, `write (sealed) in place of secrets, as "confman apply" expects`)
+	registerExpand(f, &c.expand)
+	c.limits.register(f)
+}
+
+func (c *exportCmd) check(args []string) (err error) {
+	_, formatErr := parseFormat(c.outFile)
+	switch {
+	case len(args) > 1:
+		return explainExportSurplus(args)
+	case slices.Contains(strings.Split(args[0], ","), ""):
+		return errors.New("a namespace is empty; is a shell variable unset?")
+	case c.expand && c.hide:
+		return errors.New(`-expand cannot be combined with -hide, whose output must keep its references for "confman apply"`)
+	case c.outFile == "":
+		return errors.New("-o is empty; is a shell variable unset?")
+	case formatErr == nil && filepath.Ext(c.outFile) == "":
+		return fmt.Errorf("-o takes a file, not a format; use -format %s, or -o ./%[1]s", c.outFile)
+	case c.format != "":
+	case filepath.Ext(c.outFile) == "":
+		c.format = formatEnv
+	default:
+		if c.format, err = requireFormat(c.outFile); err != nil {
+			return err
+		}
+	}
+	if err := rejectKeyPath(args[0]); err != nil {
+		return err
+	}
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
+}
+
+// explainExportSurplus returns the usage error for more than one argument.
+func explainExportSurplus(args []string) error {
+	for _, arg := range slices.Backward(args) {
+		if _, err := parseFormat(arg); err == nil {
+			return fmt.Errorf("%w; to choose the format, write -format %s", errTooManyArgs, arg)
+		}
+		if looksLikeFile(arg) {
+			return fmt.Errorf("%w; to name the output file, write -o %s", errTooManyArgs, shellJoin([]string{arg}))
+		}
+	}
+	return fmt.Errorf(`%w; separate namespaces with commas, or use "confman get" for one key`, errTooManyArgs)
+}
+
+func (c *exportCmd) run(ctx context.Context, _ []string) error {
+	ls, err := c.loadLayers(ctx)
+	if err != nil {
+		return err
+	}
+	m, err := c.merge(ls)
+	if err != nil {
+		return err
+	}
+	var secrets []string
+	for key, v := range m.values {
+		if v.isSecret && c.hide {
+			v.typedValue = typedValue{redactedValue, "string"}
+			m.values[key] = v
+		} else if v.isSecret {
+			secrets = append(secrets, v.key)
+		}
+	}
+	if err := ls.keyDecryptionError(m.values); err != nil {
+		return fmt.Errorf("%w; -hide exports without secrets", err)
+	}
+	values, err := m.typedValues()
+	if err != nil {
+		return err
+	}
+	printNotes(slices.Concat(m.notes, m.unreadKeyNotes(c.outFile)))
+
+	err = writeOutput(c.outFile, func(out *os.File) error {
+		if c.format == formatEnv {
+			variables := map[string]string{}
+			for name, v := range values {
+				variables[name] = v.text()
+			}
+			isLimited := func(name string) bool { return ls[m.values[name].layer].allowed != nil || m.values[name].isLimited }
+			if err := checkLimitedValues(variables, isLimited); err != nil {
+				return err
+			}
+			return printEnvFile(out, variables, false, true)
+		}
+		b, err := managedFile{path: c.outFile, format: c.format}.render(values)
+		if err == nil {
+			_, err = safeWriter{out}.Write(b)
+		}
+		return err
+	})
+	if err == nil && secrets != nil {
+		warnf("the output contains decrypted secrets: %s", joinKeys(slices.Compact(slices.Sorted(slices.Values(secrets)))))
+		warnIfExposed(c.outFile)
+	}
+	return err
+}
+
+// merge merges the layers for the output's format, and applies or suggests -expand.
+func (c *exportCmd) merge(ls layers) (*merger, error) {
+	merge := mergeByKey(isDotnetFile(c.outFile), everyKey)
+	if c.format == formatEnv {
+		merge = layers.mergeExported
+	}
+	m, err := merge(ls)
+	switch {
+	case err != nil, c.hide:
+	case c.expand:
+		err = ls.expand(m, merge, false)
+	default:
+		m.notes = append(m.notes, suggestExpand(ls.referringKeys(merge))...)
+	}
+	return m, err
+}
+
+// loadLayers fetches the namespaces and sets their keys. Unless secrets are hidden, it decrypts
+// them as far as possible.
+func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
+	c.delivery = deliveryByKey
+	ls, err := c.fetchLayers(ctx, c.refs)
+	if err != nil {
+		return nil, err
+	}
+	for i, ref := range c.refs {
+		if len(ls[i].Entries) == 0 { // it may have been deleted, or not have existed yet
+			if _, err := c.resolveReference(ctx, ref, preferLinearizable); err != nil {
+				return nil, err
+			}
+		}
+		if c.hide {
+			ls[i] = ls[i].keepEncrypted()
+		} else {
+			ls[i] = ls[i].decrypt()
+		}
+	}
+	return ls, nil
+}
+
+// mergeExported merges the layers by their names in an exported .env file. A key such as port also
+// overrides PORT of an earlier layer.
+func (ls layers) mergeExported() (*merger, error) {
+	merged := map[string]layerValue{}
+	for i, l := range ls {
+		keys, _, index := exportNaming.names(maps.Keys(l.keys))
+		if err := index.check(); err != nil {
+			return nil, fmt.Errorf("%s: %s", l.ns, asProblem(err).detail)
+		}
+		for name, key := range keys {
+			v := layerValue{typedValue: l.keys[key], layer: i, key: key, isSecret: isEncrypted(l.Entries[key].Value)}
+			upper := envName(name)
+			_, setsUpper := merged[upper]
+			if l.allowed.allows(name) {
+				merged[name] = v
+			} else {
+				setsUpper = true // -allow HOURS accepts the key hours, but only under that name
+			}
+			if setsUpper && keys[upper] == "" && !isProtectedVariable(upper) && l.allowed.allows(upper) {
+				merged[upper] = v
+			}
+		}
+	}
+	return &merger{values: merged}, nil
+}

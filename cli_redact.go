@@ -1,0 +1,116 @@
+// "confman redact" removes the past values of a key; see audit_redact.go.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// redactCmd is "confman redact".
+type redactCmd struct{ *cli }
+
+func (c *redactCmd) check(args []string) error {
+	if strings.Contains(args[0], "@") {
+		return errors.New("redact removes every past value of a key; omit the revision or time")
+	}
+	return cmp.Or(rejectList(args[0]), rejectKeyPath(args[0]))
+}
+
+func (c *redactCmd) run(ctx context.Context, args []string) error {
+	ns := args[0]
+	key, preview, err := c.previewKey(ctx, ns, args[1])
+	if err != nil {
+		return err
+	}
+	current, err := c.getEntry(ctx, reference{ns: ns}, key)
+	if err != nil && !isNotFound(err) {
+		return err
+	}
+	if err == nil && !isEncrypted(current.Value) {
+		warnf("the current value of %s is not redacted and is still readable; if it has leaked, replace or delete it, then redact again", key)
+	}
+	if preview.isEmpty() {
+		fmt.Println("nothing to redact")
+		return nil
+	}
+	if err := c.warnIfSecretLeaked(ctx, ns, key, current.Value); err != nil {
+		return err
+	}
+	c.printNewNotes(preview.Notes...)
+	question := fmt.Sprintf("Permanently remove every past value of %s in %s (%s)?",
+		key, ns, countOf(preview.Events+int(preview.Remaining), "audit event"))
+	if err := c.confirmChanges(ns, question); err != nil {
+		return err
+	}
+
+	revision, err := c.redactAll(ctx, ns, key)
+	if err != nil {
+		return fmt.Errorf("%w; some values may remain, so run this command again", err)
+	}
+	fmt.Printf("redacted %s, revision %d%s\n", sanitize(key), revision, c.serverSuffix())
+	warnf("the values may remain in older backups and on the nodes' disks; rotate any leaked password")
+	return nil
+}
+
+// redactAll redacts one batch after another, and returns the revision of the last.
+func (c *redactCmd) redactAll(ctx context.Context, ns, key string) (revision uint64, err error) {
+	for {
+		res, err := c.redactHistory(ctx, ns, key, false)
+		if err != nil {
+			return 0, err
+		}
+		c.printNewNotes(res.Notes...)
+		done := res.Remaining == 0
+		if res.isEmpty() { // mutate may have recovered it from the audit log, without the counts
+			rest, err := c.redactHistory(ctx, ns, key, true)
+			if err != nil {
+				return 0, err
+			}
+			done = rest.isEmpty()
+		}
+		if done {
+			return res.Revision, nil
+		}
+	}
+}
+
+// previewKey returns the key that name refers to, and what redacting it would remove. A deleted key
+// of exactly that name wins over a current key whose variable name it is.
+func (c *redactCmd) previewKey(ctx context.Context, ns, name string) (key string, preview redactResponse, err error) {
+	preview, err = c.redactHistory(ctx, ns, name, true)
+	if !isNotFound(err) {
+		return name, preview, err
+	}
+	if key, err = c.resolveLoggedKey(ctx, ns, name); err != nil {
+		return "", preview, err
+	}
+	preview, err = c.redactHistory(ctx, ns, key, true)
+	return key, preview, err
+}
+
+// warnIfSecretLeaked warns if the current value is a secret that was once stored unencrypted. Only
+// a recipient can tell, so the server cannot.
+func (c *redactCmd) warnIfSecretLeaked(ctx context.Context, ns, key, current string) error {
+	if !isEncrypted(current) {
+		return nil
+	}
+	plaintext, err := decryptSecret(current)
+	if err != nil {
+		warnf("cannot decrypt %s to check that it differs from the redacted values", key)
+		return nil
+	}
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1000"}) {
+		if err != nil {
+			return err
+		}
+		if e.OldValue != nil && *e.OldValue == plaintext {
+			c.printNewNotes(sameValueNote(key))
+			break
+		}
+	}
+	return nil
+}

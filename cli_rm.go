@@ -1,0 +1,143 @@
+// "confman rm" deletes keys or a namespace.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// rmCmd is "confman rm".
+type rmCmd struct{ *cli }
+
+func (c *rmCmd) check(args []string) error {
+	ns, keys := args[0], args[1:]
+	switch {
+	case len(keys) == 0 && (c.revert != nil || c.wait > 0 || c.now):
+		return errors.New("-now, -revert and -wait do not apply to a whole namespace; name the keys to delete")
+	case slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, "=") }):
+		return errors.New("expected keys without values")
+	}
+	return cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns))
+}
+
+func (c *rmCmd) run(ctx context.Context, args []string) error {
+	ns, names := args[0], args[1:]
+	opts := readOptions{level: linearizable}
+	if len(names) > 0 {
+		opts.names = append(slices.Clone(names), recipientsKey)
+	}
+	current, err := c.readNamespace(ctx, reference{ns: ns}, opts)
+	if err != nil {
+		return err
+	}
+	if len(names) == 0 {
+		return c.removeNamespace(ctx, ns, current)
+	}
+
+	keys := newKeySet(maps.Keys(current.entries))
+	var found, missing []string
+	for _, name := range names {
+		key, err := keys.resolve(name)
+		if err != nil {
+			return err
+		}
+		isRepeat := c.now && !keys.exists[key] && c.hasHistory(ctx, ns, key)
+		if !keys.exists[key] && !isRepeat {
+			missing = append(missing, name)
+		}
+		found = append(found, key)
+	}
+	if missing != nil {
+		return fmt.Errorf("%s has no key %s, so nothing was changed; %s", ns, strings.Join(missing, ", "),
+			cmp.Or(c.sectionAdvice(ctx, reference{ns: ns}, missing...), fmt.Sprintf(`run "confman get %s" to list keys`, ns)))
+	}
+	programs, err := c.programsBeforeChange(ctx, ns)
+	if err != nil {
+		return err
+	}
+	return c.makeChange(ctx, newWrite(ns, current, deletions(found)), programs, func(*writeResult) error {
+		printRestarts(programs)
+		return nil
+	})
+}
+
+// removeNamespace deletes all keys of a namespace, and then the namespace itself.
+func (c *rmCmd) removeNamespace(ctx context.Context, ns string, current namespaceData) error {
+	c.warnAboutDependents(ctx, ns)
+	keys := slices.Sorted(maps.Keys(current.entries))
+	if len(keys) == 0 {
+		if err := c.confirm(fmt.Sprintf("Delete the empty namespace %s?", ns)); err != nil {
+			return err
+		}
+	}
+	question := fmt.Sprintf("Delete %s and its %s?", ns, countOf(len(keys), "setting"))
+	for batch := range slices.Chunk(keys, maxChanges) {
+		if err := c.removeBatch(ctx, ns, current, batch, question); err != nil {
+			return err
+		}
+	}
+	revision, err := c.deleteNamespace(ctx, ns)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("%s is deleted, revision %s%s\n", ns, revision, c.serverSuffix())
+	return nil
+}
+
+// warnAboutDependents names the instances and the other recent readers of a namespace. Deleting it
+// does not stop them: they continue with their other layers.
+func (c *rmCmd) warnAboutDependents(ctx context.Context, ns string) {
+	const recentDays = 30
+	programs, unread, programsErr := c.listPrograms(ctx, ns, 0)
+	reads, gaps, readsErr := c.listReaders(ctx, ns, "")
+	user, _ := c.whoami(ctx) // who has just read it
+	var readers []string
+	for _, r := range reads {
+		if r.Principal != user.Actor && time.Since(r.LastRead) < recentDays*24*time.Hour {
+			readers = append(readers, fmt.Sprintf("%s (%s)", r.Principal, formatAge(time.Since(r.LastRead))))
+		}
+	}
+	if len(programs) > 0 {
+		warnf("these instances run with %s: %s", ns, sanitize(formatProgramNames(withPIDs(programs))))
+	}
+	if readers != nil {
+		warnf("these principals have read %s in the last %d days: %s", ns, recentDays, sanitize(joinFirst(readers, 10)))
+	}
+	if len(programs)+len(readers) > 0 {
+		warnf("an application that has other layers will run with their values alone")
+	}
+	if programsErr != nil || readsErr != nil || len(unread)+len(gaps.UnreadNodes) > 0 {
+		warnf(`could not list all instances and readers of %[1]s; see "confman programs %[1]s" and "confman readers %[1]s"`, ns)
+	}
+}
+
+// removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
+// Only the server knows the sizes of the values and its own limit for a request body.
+func (c *rmCmd) removeBatch(ctx context.Context, ns string, current namespaceData, keys []string, question string) error {
+	w := writeRequest{ns: ns, changes: deletions(keys), ifRevisions: map[string]uint64{}}
+	for _, key := range keys {
+		w.ifRevisions[key] = current.entries[key].Revision
+	}
+	// A server closes the connection on an oversized body, which can hide its 413 from the client.
+	if !w.isOversized() {
+		err := c.confirmAndWrite(ctx, w, question)
+		if err == nil {
+			c.yes = true // one confirmation covers all batches
+		}
+		if len(keys) == 1 || !errors.Is(err, errTooLarge) {
+			return err
+		}
+	}
+	half := len(keys) / 2
+	if err := c.removeBatch(ctx, ns, current, keys[:half], question); err != nil {
+		return err
+	}
+	return c.removeBatch(ctx, ns, current, keys[half:], question)
+}

@@ -1,0 +1,48 @@
+// "confman search" finds keys, values and comments.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+)
+
+// searchCmd is "confman search".
+type searchCmd struct {
+	*cli
+	json bool
+}
+
+func (c *searchCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each match as a line of JSON, with its full value as stored")
+}
+
+func (c *searchCmd) check(args []string) error {
+	if strings.TrimSpace(strings.Join(args, "")) == "" { // it would match everything
+		return errors.New("the search text is empty")
+	}
+	return nil
+}
+
+// run prints the matching settings. It never decrypts secrets.
+func (c *searchCmd) run(ctx context.Context, args []string) error {
+	matches, err := collect(c.searchEntries(ctx, strings.Join(args, " "), preferLinearizable))
+	if err != nil {
+		return err
+	}
+	if len(matches) == 0 {
+		warnf("no matching settings")
+		return nil
+	}
+	if c.json {
+		return printJSONLines(matches...)
+	}
+	w := newTable("NAMESPACE\tKEY\tVALUE\tCOMMENT")
+	for _, m := range matches {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, tableCell(redact(m.Value), 80), tableCell(m.Comment, 80))
+	}
+	return w.Flush()
+}

@@ -1,0 +1,112 @@
+// "confman status" reports on the nodes of the cluster.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// statusCmd is "confman status".
+type statusCmd struct {
+	*cli
+	json bool
+}
+
+func (c *statusCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print the status as one line of JSON")
+}
+
+// run exits with 1 unless every node is healthy. None of its requests needs a quorum.
+func (c *statusCmd) run(ctx context.Context, _ []string) error {
+	user, err := c.whoami(ctx)
+	if err != nil {
+		return err
+	}
+	cluster, err := c.getCluster(ctx)
+	if err != nil {
+		return err
+	}
+	report := newStatusReport(cluster)
+	report.Server, report.Identity = c.urls[0], user
+	verdicts, _ := c.listRollouts(ctx, "", 0) // the report shows if there is no leader
+	c.warnAboutFailing(ctx, verdicts)
+	if c.json {
+		err = printJSONLines(report)
+	} else {
+		err = report.print()
+	}
+	// The exit status is about the nodes, and scripts that upgrade them rely on that.
+	c.warnAboutRollouts(verdicts, rolloutState.needsAttention)
+	if err != nil || report.Healthy {
+		return err
+	}
+	if !report.Quorum {
+		warnf(`the cluster has no quorum, so writes fail; "confman get -stale" can read from a node that has kept its state`)
+	}
+	return exitStatus(1)
+}
+
+// A statusReport is the result of "confman status".
+type statusReport struct {
+	Server   string       `json:"server"`
+	Identity identity     `json:"identity"`
+	Healthy  bool         `json:"healthy"` // no node has a problem
+	Quorum   bool         `json:"quorum"`  // a leader and a majority of the voters are reachable
+	Nodes    []nodeReport `json:"nodes"`
+}
+
+type nodeReport struct {
+	nodeRow
+	Lag *uint64 `json:"lag"` // revisions behind the most advanced node; null if unreachable
+}
+
+// newStatusReport assesses a cluster. Lag alone is not a problem, because followers trail the leader
+// under load. A node that keeps lagging becomes stale.
+func newStatusReport(cluster clusterStatus) statusReport {
+	var newest uint64
+	var voters, reachable int
+	for _, n := range cluster.Nodes {
+		newest = max(newest, n.Revision)
+		if n.Voter {
+			voters++
+		}
+		if n.Voter && n.isReachable() {
+			reachable++
+		}
+	}
+	hasLeader := slices.ContainsFunc(cluster.Nodes, func(n nodeRow) bool { return n.Role == "leader" })
+	hasMajority := reachable > voters/2 || voters == 0 // a node that has not joined knows no voters
+
+	report := statusReport{Healthy: true, Quorum: hasLeader && hasMajority}
+	for _, n := range cluster.Nodes {
+		var lag *uint64
+		if n.isReachable() {
+			lag = new(newest - n.Revision)
+			if !hasLeader || n.Role == "candidate" {
+				n.Problems = slices.Insert(n.Problems, 0, "no leader")
+			}
+		}
+		report.Healthy = report.Healthy && len(n.Problems) == 0
+		report.Nodes = append(report.Nodes, nodeReport{n, lag})
+	}
+	return report
+}
+
+func (r statusReport) print() error {
+	fmt.Fprintf(safeStdout, "server: %s\nuser:   %v\n\n", r.Server, r.Identity)
+	w := newTable("NODE\tADDRESS\tROLE\tREVISION\tLAG\tVERSION\tHEALTH")
+	for _, n := range r.Nodes {
+		state := "-\t-\t-\t-"
+		if n.isReachable() {
+			state = fmt.Sprintf("%s\t%d\t%d\t%s", n.Role, n.Revision, *n.Lag, n.Version)
+		}
+		address := formatNodeAddress(nodeConfig{n.ID, n.Address, n.APIPort, n.RaftPort})
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", n.ID, address, state, cmp.Or(strings.Join(n.Problems, ", "), "ok"))
+	}
+	return w.Flush()
+}

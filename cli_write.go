@@ -1,0 +1,115 @@
+// This file holds the preview, confirmation and reporting that all writes share.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// submit sends a write, scheduling a revert if -revert was given.
+func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
+	if !w.dryRun {
+		if err := c.checkRuleRemoval(ctx, w.ns, w.changes); err != nil {
+			return writeResult{}, err
+		}
+	}
+	delay, err := c.revert.delayFrom(time.Now())
+	if err != nil {
+		return writeResult{}, err
+	}
+	w.revert, w.now = delay, c.now
+	result, err := c.writeSettings(ctx, w)
+	c.dropComparedNotes(ctx, w, &result)
+	result.localizeRevertNotes()
+	result.dropNotes(codeAccessGained, codeAccessLost, codeUnlabelled, codeLastRuleRemoved) // see warnReadmitted
+	if err == nil && result.Changed > 0 {
+		c.warnAboutRecipients(ctx, w)
+	}
+	return result, err
+}
+
+// preview returns what a write would change.
+func (c *cli) preview(ctx context.Context, w writeRequest) (writeResult, error) {
+	w.dryRun = true
+	return c.submit(ctx, w)
+}
+
+// confirmAndWrite previews a write, asks for confirmation, and submits it. An empty question
+// selects the default prompt.
+func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question string) error {
+	preview, err := c.preview(ctx, w)
+	if err != nil {
+		return err
+	}
+	warnSkipped(preview.Left)
+	incomplete := checkPlaintextSkipped(w, &preview)
+	c.printNewNotes(preview.Notes...)
+	programs, err := c.programsBeforeChange(ctx, w.ns)
+	if err != nil {
+		return err
+	}
+	if len(preview.Items) == 0 {
+		if err := errors.Join(incomplete, c.checkSkipped(ctx, w, preview.Left)); err != nil {
+			return err
+		}
+		if c.now {
+			return c.restate(ctx, w, preview, programs)
+		}
+		return c.finishChange(ctx, w.ns, writeResult{}, programs)
+	}
+	printDiff(preview.Items...)
+	if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
+		return err
+	}
+	printRestarts(programs)
+
+	if err := c.confirmChanges(w.ns, question); err != nil {
+		return err
+	}
+	if !c.yes {
+		w.ifMatch = &preview.version // the user approved only the changes in the preview
+	}
+	if w.from.isPast() {
+		w.from = preview.version.pin(w.from)
+	}
+	err = c.makeChange(ctx, w, programs, func(result *writeResult) error {
+		warnSkipped(withoutStrings(result.Left, preview.Left))
+		incomplete = checkPlaintextSkipped(w, result)
+		result.Notes = withoutStrings(result.Notes, preview.Notes)
+		if result.Changed == 0 {
+			return c.checkSkipped(ctx, w, result.Left)
+		}
+		return nil
+	})
+	return cmp.Or(err, incomplete)
+}
+
+// confirmChanges asks the user to approve the previewed changes to target.
+func (c *cli) confirmChanges(target, question string) error {
+	c.warnIfAmbiguous()
+	return c.confirm(cmp.Or(question, "Apply these changes to "+target+"?"))
+}
+
+// printResult prints the outcome of a write and the server's notes.
+func (c *cli) printResult(r writeResult) {
+	printNotes(r.Notes)
+	if r.Now {
+		defer warnf("these values skip the rollout, and the leader will not roll them back")
+	}
+	// Scripts read both lines of standard output, so their wording is stable.
+	if r.Changed == 0 {
+		fmt.Println("nothing to change")
+		if r.Now && c.revert != nil {
+			warnf("-revert has scheduled nothing, because these values were already stored")
+		}
+		return
+	}
+	fmt.Printf("%d changed, revision %d%s\n", r.Changed, r.Revision, c.serverSuffix())
+	if !r.revertsAt.IsZero() {
+		warnf("%s", revertNote("this change", formatLocalMinute(r.revertsAt), r.Revision))
+	}
+}
