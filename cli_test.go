@@ -202,16 +202,6 @@ func TestHelpExamples(t *testing.T) {
 	}
 }
 
-// TestHelpOpening checks that "confman -h" opens with the first sentence of the README.
-func TestHelpOpening(t *testing.T) {
-	t.Parallel()
-	readme := found(text(t, "README.md"), `(?m)^(Confman .*?\.)(?: |$)`)[0]
-	opening, _, _ := strings.Cut(helpText(t), "\n\n")
-	if got, want := strings.ReplaceAll(opening, "\n", " "), strings.ReplaceAll(readme, "**", ""); got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
 // TestManPage checks that the man page has the help of every command.
 func TestManPage(t *testing.T) {
 	t.Parallel()

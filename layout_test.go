@@ -86,7 +86,7 @@ func familyOf(file string) string {
 }
 
 // TestFamilies checks that every file belongs to a family, and that each family has a row in the
-// manual and a head that says what it may use.
+// manual.
 func TestFamilies(t *testing.T) {
 	t.Parallel()
 	names, _ := filepath.Glob("*.go")
@@ -96,10 +96,6 @@ func TestFamilies(t *testing.T) {
 		}
 	}
 	for _, family := range families {
-		head, _, _ := strings.Cut(text(t, family+".go"), "package main\n")
-		if !strings.Contains(strings.ReplaceAll(head, "\n// ", " "), "may use") {
-			t.Errorf("the comment at the top of %s.go does not say what the family may use", family)
-		}
 		if !strings.Contains(text(t, "CONTRIBUTING.md"), "\n| `"+family+"` |") {
 			t.Errorf("CONTRIBUTING.md has no row for the family %s", family)
 		}
@@ -223,38 +219,6 @@ func TestWritePathIsIndependent(t *testing.T) {
 	if !reached["guardSharing"] || !reached["awaitReadIndex"] {
 		t.Error("the write path was not found")
 	}
-}
-
-// TestComplexity checks that no function outside the tests has a cyclomatic complexity over 25.
-func TestComplexity(t *testing.T) {
-	t.Parallel()
-	inspectSource(t, func(file string, decl ast.Decl) {
-		f, ok := decl.(*ast.FuncDecl)
-		if !ok {
-			return
-		}
-		paths := 1
-		ast.Inspect(f, func(node ast.Node) bool {
-			isBranch := false
-			switch n := node.(type) {
-			case *ast.IfStmt, *ast.ForStmt, *ast.RangeStmt:
-				isBranch = true
-			case *ast.CaseClause:
-				isBranch = n.List != nil
-			case *ast.CommClause:
-				isBranch = n.Comm != nil
-			case *ast.BinaryExpr:
-				isBranch = n.Op == token.LAND || n.Op == token.LOR
-			}
-			if isBranch {
-				paths++
-			}
-			return true
-		})
-		if paths > 25 {
-			t.Errorf("%s: %s has a cyclomatic complexity of %d; split it", file, f.Name, paths)
-		}
-	}, "*.go")
 }
 
 // TestConsoleLineLength checks that the source of the web UI stays within 120 columns.

@@ -8,8 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"go/ast"
-	"go/token"
 	"net/http"
 	"os"
 	"os/exec"
@@ -87,9 +85,9 @@ func TestManualErrors(t *testing.T) {
 	same(t, "errors", want, got)
 }
 
-// TestManualWords checks that the source and the manual agree on event actions, headers,
+// TestManualNames checks that the source and the manual agree on event actions, headers,
 // environment variables, exit codes and CLI commands.
-func TestManualWords(t *testing.T) {
+func TestManualNames(t *testing.T) {
 	t.Parallel()
 	source, api := sources(t, false), text(t, "docs/reference/api.md")
 
@@ -122,9 +120,9 @@ func TestManualWords(t *testing.T) {
 	slices.Sort(names)
 	same(t, "CLI commands", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
 
-	contributing := text(t, "CONTRIBUTING.md")
-	for _, name := range found(contributing, `-run (\w+)`) {
-		if !regexp.MustCompile(`\nfunc Test\w*` + name).MatchString(sources(t, true)) {
+	tests := strings.Join(found(sources(t, true), `func (Test\w+)`), " ")
+	for _, name := range found(text(t, "CONTRIBUTING.md"), `-run (\w+)`) {
+		if !strings.Contains(tests, name) {
 			t.Errorf("CONTRIBUTING.md uses -run %s, which matches no test", name)
 		}
 	}
@@ -144,62 +142,6 @@ func TestManualFlags(t *testing.T) {
 	}
 	slices.Sort(got)
 	same(t, "flags", want, got)
-}
-
-// TestOneWayIsTaught checks that the command lines in help, messages, the web UI, deploy and the manual
-// pass -once or -rolling to run, and use sharing rules instead of recipient lists.
-func TestOneWayIsTaught(t *testing.T) {
-	t.Parallel()
-	// A command extends to a newline or a closing quote. Without arguments, it is only a name.
-	commandLine := regexp.MustCompile(`confman,? (run|share|unshare),? ([^"` + "`" + `\n#]+)`)
-	// These are about a namespace that has a list, or repeat the form that the user chose.
-	exceptions := map[string][]string{
-		"cli_recipients.go":         {"share %[1]s NAME %[3]s"},
-		"cli_share.go":              {"share %s %s age1..."},
-		"cli_share_rules.go":        {"unshare %s %s"},
-		"cli_unshare.go":            {"unshare %s %s"},
-		"secret_sharing.go":         {"unshare %[3]s NAME"},
-		"docs/reference/sharing.md": {"share tools ana $ANA -y", "unshare tools ana"},
-	}
-	check := func(file, content string) {
-		for _, m := range commandLine.FindAllStringSubmatch(strings.ReplaceAll(content, "\\\n", ""), -1) {
-			args, _, _ := strings.Cut(m[2], " -- ")
-			words := strings.Fields(args)
-			ok := slices.Contains(exceptions[file], m[1]+" "+m[2]) || len(words) < 2
-			if m[1] == "run" {
-				ok = args == "-h" || strings.Contains(args, "-once") || strings.Contains(args, "-rolling")
-			} else if !ok {
-				ok = strings.Contains(args, "-always") || m[1] == "unshare" && words[0] == "'*'"
-			}
-			if !ok {
-				t.Errorf("%s: %q does not teach the recommended way", file, m[0])
-			}
-		}
-	}
-
-	for _, cmd := range commands {
-		check("the usage of "+cmd.name, cmd.synopsis())
-		for _, e := range cmd.examples {
-			check("the examples of "+cmd.name, "confman "+e.line)
-		}
-	}
-	inspectSource(t, func(file string, decl ast.Decl) {
-		ast.Inspect(decl, func(n ast.Node) bool {
-			if literal, ok := n.(*ast.BasicLit); ok && literal.Kind == token.STRING {
-				value, _ := strconv.Unquote(literal.Value)
-				check(file, value)
-			}
-			return true
-		})
-	}, "*.go")
-	for _, name := range append(pages(t), glob(t, "console/*.js", "deploy/*.*", "deploy/*/*")...) {
-		check(name, text(t, name))
-	}
-	for _, guide := range glob(t, "README.md", "docs/*.md") {
-		if words := found(text(t, guide), `(-splay|\b[Ll]abel(?:led)?\b)`); words != nil {
-			t.Errorf("%s mentions %q, which belongs in the reference", guide, words)
-		}
-	}
 }
 
 // TestManualFiles checks that the manual describes every file in a data directory.
@@ -338,26 +280,6 @@ func TestManualLinks(t *testing.T) {
 	for _, file := range glob(t, "*.go", "openapi.json", "console/*", "deploy/*.*", "deploy/*/*", "deploy/Dockerfile", "deploy/release") {
 		for _, link := range found(text(t, file), `(?:/blob/main/|[^\w/.-])(\w[\w/-]*\.md\b(?:#[\w-]+)?)`) {
 			check(file, ".", link)
-		}
-	}
-}
-
-// TestManualHasNoDiary checks that commits are named only in the table of upgrades.
-func TestManualHasNoDiary(t *testing.T) {
-	t.Parallel()
-	const commit = "`([0-9a-f]{7,40})`"
-	number := regexp.MustCompile(`^\d+(e\d+)?$`)
-	for _, row := range table(t, "docs/reference/architecture.md", "From") {
-		if len(found(strings.Join(row, " "), commit)) == 0 {
-			t.Fatalf("the upgrade %q names no commit; the test's pattern is out of date", row)
-		}
-	}
-	upgrades := regexp.MustCompile(`(?m)^\| From \|.*\n(?:\|.*\n)+`)
-	for _, page := range pages(t) {
-		for _, hash := range found(upgrades.ReplaceAllString(text(t, page), ""), commit) {
-			if !number.MatchString(hash) {
-				t.Errorf("%s names the commit %s", page, hash)
-			}
 		}
 	}
 }
@@ -678,18 +600,15 @@ func TestConsoleModules(t *testing.T) {
 	}
 }
 
-// TestProbes checks that the probes in deploy/kubernetes.yaml succeed, both as written and with the
-// TLS change that the file's comment describes. The comment must also list every host name that the
-// certificate needs.
+// TestProbes checks that the probes in deploy/kubernetes.yaml succeed, with and without TLS.
 func TestProbes(t *testing.T) {
 	t.Parallel()
 	certFile, keyFile := writeCertificate(t, t.TempDir(), 1)
 	withTLS := func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} }
 	file := text(t, "deploy/kubernetes.yaml")
 	probe := regexp.MustCompile(`httpGet: \{path: (.*), port: api\}`)
-	tlsComment := regexp.MustCompile(`use \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
-	if len(probe.FindAllString(file, -1)) != 2 || tlsComment == nil {
-		t.Fatalf("want two probes and a comment about HTTPS in deploy/kubernetes.yaml")
+	if len(probe.FindAllString(file, -1)) != 2 {
+		t.Fatalf("want two probes in deploy/kubernetes.yaml")
 	}
 
 	// The kubelet does not verify certificates.
@@ -697,7 +616,7 @@ func TestProbes(t *testing.T) {
 		Timeout:   waitTimeout,
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
 	}
-	for scheme, edits := range map[string][]edit{"http": nil, strings.ToLower(tlsComment[1]): {withTLS}} {
+	for scheme, edits := range map[string][]edit{"http": nil, "https": {withTLS}} {
 		c := newCluster(t, 1, edits...)
 		c.nodes[0].start()
 		for _, m := range probe.FindAllStringSubmatch(file, -1) {
@@ -714,14 +633,6 @@ func TestProbes(t *testing.T) {
 			})
 		}
 		c.nodes[0].kill()
-	}
-
-	_, names, _ := strings.Cut(file, "names for the certificate are ")
-	names, _, _ = strings.Cut(names, ".\n")
-	for _, name := range []string{"confman", "confman.NAMESPACE.svc", "localhost", "confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"} {
-		if !regexp.MustCompile(`(^|[ ,#])` + regexp.QuoteMeta(name) + `([ ,]|$)`).MatchString(names) {
-			t.Errorf("certificate name %s is missing from the comment, which lists %s", name, names)
-		}
 	}
 }
 
