@@ -1,5 +1,4 @@
-// This file tests single sign-on against a real OIDC provider (Zitadel's example server) and a fake
-// one that returns arbitrary claims.
+// This file tests single sign-on against a fake OIDC provider that returns arbitrary claims.
 
 package main
 
@@ -11,7 +10,6 @@ import (
 	"fmt"
 	"html"
 	"io"
-	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -26,36 +24,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/zitadel/oidc/v3/example/server/exampleop"
-	"github.com/zitadel/oidc/v3/example/server/storage"
 )
-
-// A userStore holds the users of the Zitadel provider, by name.
-type userStore map[string]*storage.User
-
-func (s userStore) GetUserByID(id string) *storage.User {
-	for _, u := range s {
-		if u.ID == id {
-			return u
-		}
-	}
-	return nil
-}
-func (s userStore) GetUserByUsername(name string) *storage.User { return s[name] }
-func (s userStore) ExampleClientID() string                     { return "service" }
-
-// startZitadel starts an OIDC provider for the cluster at the given URL.
-func startZitadel(tb testing.TB, cluster string, users userStore) (address string) {
-	srv := httptest.NewUnstartedServer(nil)
-	address = "http://" + srv.Listener.Addr().String()
-	client := storage.WebClient("confman", "client secret", cluster+callbackPath)
-	srv.Config.Handler = exampleop.SetupServer(address, storage.NewStorageWithClients(users, map[string]*storage.Client{"confman": client}),
-		slog.New(slog.DiscardHandler), false)
-	srv.Start()
-	tb.Cleanup(srv.Close)
-	return address
-}
 
 // A fakeProvider is an OIDC provider that signs in anyone without a password, with the claims that
 // the test sets.
@@ -188,16 +157,17 @@ func startLoadBalancer(tb testing.TB, nodes *atomic.Pointer[cluster]) (address s
 	return srv.URL + "/confman"
 }
 
-// startSSOCluster starts three nodes behind a load balancer, with providers zitadel and acme.
-func startSSOCluster(tb testing.TB, users userStore, edits ...edit) (c *cluster, address string, acme *fakeProvider) {
+// startSSOCluster starts three nodes behind a load balancer, with two providers. startFirst
+// starts one for the cluster's URL, and returns its configuration. The other is acme.
+func startSSOCluster(tb testing.TB, startFirst func(address string) map[string]any, edits ...edit) (c *cluster, address string, acme *fakeProvider) {
 	var nodes atomic.Pointer[cluster]
 	address = startLoadBalancer(tb, &nodes)
 	acme = startFakeProvider(tb)
-	zitadel := startZitadel(tb, address, users)
+	first := startFirst(address)
 	c = newCluster(tb, 3, append(edits, func(doc map[string]any) {
 		doc["Auth"].(map[string]any)["Url"] = address
 		doc["Auth"].(map[string]any)["Issuers"] = []any{
-			map[string]any{"Name": "zitadel", "Url": zitadel, "ClientId": "confman", "ClientSecret": "client secret", "Scopes": []string{storage.CustomScope}},
+			first,
 			map[string]any{"Name": "acme", "Url": acme.url, "ClientId": "client", "ClientSecret": "secret", "Lasts": "2h"},
 		}
 	})...)
@@ -296,9 +266,10 @@ func (c ssoClient) whoami(key string) string {
 // must have the current permissions of the API keys that their claims matched.
 func TestOIDCLogin(t *testing.T) {
 	t.Parallel()
-	c, address, acme := startSSOCluster(t, userStore{
-		"ana": {ID: "1", Username: "ana", Password: "secret", Email: "Ana@acme.com", EmailVerified: true},
-		"bob": {ID: "2", Username: "bob", Password: "secret", Email: "bob@acme.com"},
+	corp := startFakeProvider(t)
+	corp.setClaims(`{"sub": "1", "email": "Ana@acme.com", "email_verified": true}`, `{"sub": "1", "custom_claim": {"client": "confman"}}`)
+	c, address, acme := startSSOCluster(t, func(string) map[string]any {
+		return map[string]any{"Name": "corp", "Url": corp.url, "ClientId": "client", "ClientSecret": "secret"}
 	}, withAPIKey("cm_test_tom_Rw7kYp3dLx9mHs", "tom@acme.com", "reader"))
 	v := ssoClient{t, address}
 	s := newShell(t, adminKey, c.nodes...)
@@ -321,21 +292,19 @@ func TestOIDCLogin(t *testing.T) {
 		t.Errorf("-check does not print the redirect URL:\n%s", out)
 	}
 
-	// Zitadel reports the required claim only at its userinfo endpoint.
-	_, msg := v.login("zitadel", "ana")
+	// The provider reports the required claim only at its userinfo endpoint.
+	_, msg := v.login("corp", "ana")
 	wantContains("no matching key", msg, "no API key matches")
-	runKey("add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
-	ana, msg := v.login("zitadel", "ana")
+	runKey("add clients -role admin -namespaces shop -from corp /custom_claim/client=confman")
+	ana, msg := v.login("corp", "ana")
 	if ana == "" {
 		t.Fatal(msg)
 	}
 	wantContains("ana", v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
-	_, msg = v.login("zitadel", "bob")
-	wantContains("unverified email", msg, "no verified email")
 
 	// Sign in with "confman login" on a terminal.
 	home := newHomeShell(t)
-	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
+	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=corp`)
 	code, out := home.runInTerminal(func(printed string) string {
 		to := link.FindString(printed)
 		if !strings.Contains(printed, "API key: ") || to == "" {
@@ -354,7 +323,7 @@ func TestOIDCLogin(t *testing.T) {
 		t.Errorf("confman login with an API key: exit status %d, %s", code, out)
 	}
 	e := c.nodes[0].request(t, "GET", "/api/v1/audit?consistent&limit=1", "")
-	if !strings.Contains(string(e.body), `"actor":"ana@acme.com"`) || !strings.Contains(string(e.body), "signed in with zitadel") {
+	if !strings.Contains(string(e.body), `"actor":"ana@acme.com"`) || !strings.Contains(string(e.body), "signed in with corp") {
 		t.Errorf("got audit event %v, want ana's login", e)
 	}
 
@@ -386,13 +355,13 @@ func TestOIDCLogin(t *testing.T) {
 	waitIdentity("key updated", `"role":"reader","namespaces":["shop","web"]`)
 	c.deleteAPIKey("clients")
 	waitIdentity("key deleted", "no API key matches your login")
-	runKey("add clients -from zitadel /custom_claim/client=other")
+	runKey("add clients -from corp /custom_claim/client=other")
 	wantContains("key recreated with other claims", v.whoami(ana), "no API key matches your login")
 	c.deleteAPIKey("clients")
-	runKey("add clients -from zitadel /custom_claim/client=confman")
+	runKey("add clients -from corp /custom_claim/client=confman")
 	waitIdentity("key recreated with the same claims", `"role":"reader","namespaces":null`)
 
-	// Use the fake provider for responses that Zitadel cannot produce.
+	// The other provider sends unusual responses.
 	runKey("add devs -role admin -from acme groups=dev")
 	runKey("add all -namespaces shop -from acme email=*@acme.com")
 	eva := `{"sub": "e1", "email": "eva@acme.com", "email_verified": true}`

@@ -14,8 +14,8 @@ import (
 
 // printOverview prints "confman -h": every command by group, and then the server's flags.
 func printOverview(serverFlags *flag.FlagSet) {
-	fmt.Print(`Confman is a self-hosted configuration and secrets service that can try each change on one
-instance per group, such as web or workers, and roll it back if a health check fails.
+	fmt.Print(`Confman is a self-hosted configuration and secrets service that tries a change on one instance
+first, and rolls it back if that instance fails.
 
 Usage: confman COMMAND [ARG...]
        confman [server flags]

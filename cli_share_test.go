@@ -254,11 +254,11 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 func TestAccessModel(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
-	for round := range rounds(2, 40) {
+	for round := range slowRounds(2, 40) {
 		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
-			m := newAccessModel(t, rng, round%2 == 1)
+			m := newAccessModel(t, rng, round%2 == 0)
 			for _, op := range rng.Perm(accessOps) {
 				m.step(op)
 			}

@@ -215,7 +215,7 @@ func randomDotnetKeys(r *rand.Rand) map[string]typedValue {
 func TestColonsLoseNothing(t *testing.T) {
 	t.Parallel()
 	r, file := seededRand(t), managedFile{path: "appsettings.json", format: formatJSON}
-	for range rounds(2000, 200_000) {
+	for range slowRounds(2000, 200_000) {
 		values := randomDotnetKeys(r)
 		if _, err := renderDocument(formatJSON, values); err != nil {
 			continue
@@ -241,7 +241,7 @@ func TestLayersAgree(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
 	pick := func(choices ...string) string { return choices[r.IntN(len(choices))] }
-	for range rounds(200, 20_000) {
+	for range slowRounds(200, 20_000) {
 		var all []map[string]typedValue
 		hasLevels := false              // some key has __, which plain variables and .env files pass on as it is
 		want := map[string]typedValue{} // by variable name
@@ -344,7 +344,7 @@ func TestItemOverrides(t *testing.T) {
 	}
 	c := new(apiClient)
 	c.delivery.dotnet = true
-	for range rounds(300, 30_000) {
+	for range slowRounds(300, 30_000) {
 		all := []map[string]typedValue{{}}
 		if err := generate(3).flatten("Root", all[0]); err != nil {
 			t.Fatal(err)

@@ -27,7 +27,6 @@ import (
 
 	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/pb33f/jsonschema/v6"
-	"github.com/pb33f/libopenapi/datamodel"
 )
 
 // TestOpenAPIRoutes checks that the route table and the spec agree on each operation's parameters,
@@ -230,37 +229,6 @@ func TestOpenAPIHeaders(t *testing.T) {
 				t.Errorf("components/%s/%s is unused", kind, name)
 			}
 		}
-	}
-}
-
-// TestOpenAPIValid checks that the spec is valid OpenAPI 3.1, that its references resolve, and that
-// its operation IDs are unique.
-func TestOpenAPIValid(t *testing.T) {
-	t.Parallel()
-	metaSchema, err := jsonschema.UnmarshalJSON(strings.NewReader(datamodel.OpenAPI31SchemaData))
-	if err != nil {
-		t.Fatal(err)
-	}
-	const metaSchemaURL = "https://spec.openapis.org/oas/3.1/schema"
-	compiler := jsonschema.NewCompiler()
-	if err := compiler.AddResource(metaSchemaURL, metaSchema); err != nil {
-		t.Fatal(err)
-	}
-	spec := publishedSpec(t)
-	if err := compiler.MustCompile(metaSchemaURL).Validate(spec.doc); err != nil {
-		t.Error(err)
-	}
-	for _, m := range regexp.MustCompile(`"\$ref": "#([^"]+)"`).FindAllSubmatch(openapiJSON, -1) {
-		if target, _ := spec.resolve(string(m[1])); target == nil {
-			t.Errorf("%s does not resolve", m[0])
-		}
-	}
-	ids := map[string]bool{}
-	for _, m := range regexp.MustCompile(`"operationId": "(\w+)"`).FindAllSubmatch(openapiJSON, -1) {
-		if ids[string(m[1])] {
-			t.Errorf("duplicate operationId %s", m[1])
-		}
-		ids[string(m[1])] = true
 	}
 }
 

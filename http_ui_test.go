@@ -2483,7 +2483,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 func TestConsoleSSO(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t)
-	c, address, _ := startSSOCluster(t, userStore{"ana": {ID: "1", Username: "ana", Password: "secret", Email: "ana@acme.com", EmailVerified: true}})
+	c, address := startZitadelCluster(t)
 	at, err := url.Parse(address)
 	if err != nil {
 		t.Fatal(err)

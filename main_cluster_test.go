@@ -27,7 +27,6 @@ import (
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
-	"github.com/go-json-experiment/json"
 )
 
 // putAPIKey creates or updates an API key and waits until every node has it. It returns the new

@@ -85,18 +85,19 @@ func checkTextAbsent(text, dir string) error {
 }
 
 // sources returns either the test files or the other Go files, concatenated.
-func sources(t *testing.T, tests bool) (all string) {
+func sources(t *testing.T, tests bool) string {
 	t.Helper()
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
+	var all strings.Builder
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") == tests {
-			all += text(t, name)
+			all.WriteString(text(t, name))
 		}
 	}
-	return all
+	return all.String()
 }
 
 // found returns every match of expr's first group, sorted and deduplicated.

@@ -71,6 +71,9 @@ func TestMain(m *testing.M) {
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
 	useRAMDisk()
+	if !withIntegration && !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
+		debug.SetGCPercent(400) // as in childRuntimeEnv
+	}
 	code := m.Run()
 	for _, line := range targetReport {
 		fmt.Println(line)
@@ -222,6 +225,22 @@ func rounds(short, long int) int {
 	return short
 }
 
+// slowRounds is rounds for an expensive test, which plays only a tenth of short without the
+// integration tag. .ci/run repeats each test that calls it with the tag.
+func slowRounds(short, long int) int {
+	if !withIntegration {
+		short = (short + 9) / 10
+	}
+	return rounds(short, long)
+}
+
+// skipIfShort keeps a test that starts processes out of "go test -short".
+func skipIfShort(tb testing.TB) {
+	if t, isTest := tb.(*testing.T); isTest && testing.Short() {
+		t.Skip("starts processes")
+	}
+}
+
 // raceEnabled reports whether this binary, and therefore every node, has the race detector.
 var raceEnabled = func() bool {
 	info, ok := debug.ReadBuildInfo()
@@ -235,22 +254,20 @@ const waitTimeout = 2 * time.Minute
 // shortWait is long enough for a few requests, even on a loaded machine.
 const shortWait = 5 * time.Second
 
-// eventually calls f every 20ms until it returns nil. After d, it fails the test with f's last
-// error.
+// eventually calls f until it returns nil, less often the longer that takes, because many conditions
+// cost a process or a request. After d, it fails the test with f's last error.
 func eventually(tb testing.TB, d time.Duration, f func() error) {
 	tb.Helper()
-	deadline := time.Now().Add(d)
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
+	start := time.Now()
 	for {
 		err := f()
 		if err == nil {
 			return
 		}
-		if time.Now().After(deadline) {
+		if time.Since(start) > d {
 			tb.Fatalf("after %v: %v", d, err)
 		}
-		<-ticker.C
+		time.Sleep(min(20*time.Millisecond+time.Since(start)/10, 100*time.Millisecond))
 	}
 }
 
@@ -372,6 +389,7 @@ type cluster struct {
 // newCluster configures a cluster without starting it, and registers the final consistency checks.
 func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	tb.Helper()
+	skipIfShort(tb)
 	c := &cluster{tb: tb, dir: tb.TempDir()}
 	c.config = filepath.Join(c.dir, "cluster.json")
 	data := filepath.Join(c.dir, "data")
@@ -470,6 +488,7 @@ func withoutAPIKey(name string) edit {
 // named after itself, and must not stop nodes or rely on the global revision.
 func sharedCluster(t *testing.T) *cluster {
 	t.Helper()
+	skipIfShort(t)
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.cluster == nil {
@@ -482,6 +501,7 @@ func sharedCluster(t *testing.T) *cluster {
 // it unless the test needs followers: it starts immediately, and a write costs a third as much.
 func sharedSingle(t *testing.T) *cluster {
 	t.Helper()
+	skipIfShort(t)
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.single == nil {
@@ -856,6 +876,7 @@ type pause struct{ start, end time.Time }
 // start starts the process without waiting for it to become ready.
 func (n *node) start() {
 	n.tb.Helper()
+	skipIfShort(n.tb)
 	exe, err := os.Executable()
 	if err != nil {
 		n.tb.Fatal(err)

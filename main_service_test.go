@@ -15,8 +15,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // A service is a "confman run" process whose child appends what happens to it to a notes file.

@@ -34,6 +34,7 @@ type shell struct {
 // newShell returns a shell that uses the given API key and nodes.
 func newShell(tb testing.TB, key string, nodes ...*node) *shell {
 	tb.Helper()
+	skipIfShort(tb)
 	var urls []string
 	for _, n := range nodes {
 		urls = append(urls, n.url)

@@ -113,7 +113,7 @@ func TestRolloutConditions(t *testing.T) {
 			return cmd.Run() != nil
 		})
 	}
-	if !passes("") {
+	if !passes("0") {
 		t.Fatal("the tests fail without a mutation")
 	}
 	for i, e := range exprs {

@@ -27,7 +27,7 @@ func TestExposureCache(t *testing.T) {
 	}
 	var cache exposureCache
 	w.apply(setCommand("web", "A", values[1]))
-	for step := range rounds(2000, 50_000) {
+	for step := range slowRounds(2000, 50_000) {
 		switch state := w.st.applied(); r.IntN(8) {
 		case 0:
 			if kept := state.Revision - state.Trimmed.Rev; kept > 1 {

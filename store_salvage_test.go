@@ -80,7 +80,7 @@ func damageFile(t *testing.T, path, part string) {
 func TestSalvageGetsFurthest(t *testing.T) {
 	t.Parallel()
 	rng, quiet := seededRand(t), slog.New(slog.DiscardHandler)
-	for range rounds(40, 2000) {
+	for range slowRounds(40, 2000) {
 		last := 2 + rng.IntN(8)
 		applied := 1 + rng.IntN(last)
 		snapshot := rng.IntN(applied + 1) // 0 for none
