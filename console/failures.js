@@ -52,7 +52,8 @@ const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).lengt
  * Only the pages that show a status need the instances that have not failed.
  */
 export const pollFailures = coalesce(async () => {
-  const query = {state: !['home', 'service', 'namespace'].includes(state.route.view) && 'failed', limit: 10000, stale: true}
+  const showsStatus = ['home', 'service', 'namespace'].includes(state.route.view)
+  const query = {state: !showsStatus && 'failed', limit: 10000, stale: true}
   const [rollouts, response] = await Promise.all([
     loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),
   ])
