@@ -385,6 +385,7 @@ func (m *storeModel) randomCommand(r *rand.Rand) *command {
 // TestStoreModel applies random commands and compares the store with the model after each one. A
 // second store applies the same log in different transactions and must end up identical.
 func TestStoreModel(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	steps := 600
 	if os.Getenv("CONFMAN_LONG") != "" {
@@ -762,6 +763,7 @@ func TestTrimBoundsFileSize(t *testing.T) {
 // TestAuditLogPagination checks that paging through the audit log returns each event once and in
 // order, despite concurrent writes.
 func TestAuditLogPagination(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	var ts *testStore
 	var s *server

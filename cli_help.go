@@ -14,8 +14,8 @@ import (
 
 // printOverview prints "confman -h": every command by group, and then the server's flags.
 func printOverview(serverFlags *flag.FlagSet) {
-	fmt.Print(`Confman is a self-hosted configuration and secrets service that tries a change on one instance
-first, and rolls it back if that instance fails.
+	fmt.Print(`Confman is a self-hosted configuration and secrets service that can try a change on one instance
+first, and roll it back if that instance fails.
 
 Usage: confman COMMAND [ARG...]
        confman [server flags]

@@ -1,4 +1,5 @@
-// "confman keep" lists and cancels the reverts that -revert schedules. That flag is here too.
+// "confman keep" lists and cancels the reverts that -revert schedules. This file also parses
+// that flag.
 
 package main
 

@@ -131,6 +131,7 @@ func TestWaitOutlastsWarmUp(t *testing.T) {
 // TestWaitIgnoresStoppedGroup checks that a change is not blamed for the exit of a -rolling instance
 // that stopped before it, but whose last report has yet to expire.
 func TestWaitIgnoresStoppedGroup(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	n, ns := sharedNode(t), "stopped-before"
 	n.put(t, ns, "LEVEL", "1")

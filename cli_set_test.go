@@ -419,6 +419,7 @@ func TestConcurrentApply(t *testing.T) {
 // TestApplyPlanMatchesServer checks with random files that the server makes exactly the changes
 // that the client planned, and that nothing differs afterwards.
 func TestApplyPlanMatchesServer(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	n := sharedNode(t)
 	r := seededRand(t)
@@ -659,6 +660,7 @@ func TestConcurrentKeySet(t *testing.T) {
 
 // TestConcurrentBatchedUndo checks that a restore in several writes stops at a write in between.
 func TestConcurrentBatchedUndo(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	n, ns := startCluster(t, 1, stableLeader).nodes[0], "web" // a full batch can take many seconds
 	n.put(t, ns, "z", "old")

@@ -252,9 +252,10 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 // really decrypt, and what the audit log has exposed. Each round performs every operation, in random
 // order and with random arguments. Every other round has KeepSecretsEncrypted.
 func TestAccessModel(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	r := seededRand(t)
-	for round := range slowRounds(2, 40) {
+	for round := range rounds(2, 40) {
 		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
 		t.Run("", func(t *testing.T) {
 			t.Parallel()

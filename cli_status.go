@@ -1,4 +1,4 @@
-// "confman status" reports on the nodes of the cluster.
+// "confman status" reports on the nodes of the cluster, failing instances and stopped rollouts.
 
 package main
 

@@ -695,6 +695,7 @@ func TestSyncFailedRollout(t *testing.T) {
 
 // TestSyncRestores checks when a failure restores earlier data, and which.
 func TestSyncRestores(t *testing.T) {
+	skipIfShort(t)
 	restores := func(w *syncWorld, want string) {
 		w.t.Helper()
 		w.wantOutcome(webCrashed)
@@ -983,6 +984,7 @@ func TestSyncRequiredKeys(t *testing.T) {
 // running, every container must have the latest value. In the end, a good value must roll out and
 // restarts must stop.
 func TestSyncRandomSchedules(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	random := seededRand(t)
 	for range rounds(8, 500) {

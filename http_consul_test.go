@@ -327,6 +327,7 @@ func TestConsulBlockingQueryOnEmptyStore(t *testing.T) {
 // TestConsulAccess tries every kind of request with every kind of caller and token location, on the
 // leader and on a follower. Every denial must be a 403.
 func TestConsulAccess(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	c := sharedCluster(t)
 	in, out := "consul-in", "consul-out"

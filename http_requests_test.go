@@ -3,6 +3,8 @@
 //   - do, and the methods of node built on it, send a request and wait for the response.
 //   - A rawConn writes requests byte for byte on its own connection and reads the responses later.
 //   - A fakeClient calls a server in this process, so it works under synctest.
+//
+// It also holds proxies, and helpers for watches and for the route table.
 
 package main
 

@@ -942,6 +942,7 @@ func parseHostile(text string) (all []*hostileCase, err error) {
 // responses, that none causes an internal error, and that rejected ones change nothing. It then
 // checks that slow clients are disconnected and do not block others.
 func TestHostileRequests(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	text, err := os.ReadFile("testdata/hostile.txt")
 	if err != nil {

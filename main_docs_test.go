@@ -238,6 +238,7 @@ func anchors(t *testing.T, page string) (all []string) {
 // messages, help, comments, the web UI and deploy/ name a page. README.md must link to every page,
 // and some page to every image.
 func TestManualLinks(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	linked := map[string]bool{}
 	check := func(file, dir, link string) {

@@ -71,8 +71,9 @@ func TestMain(m *testing.M) {
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
 	useRAMDisk()
-	if !withIntegration && !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
+	if isDefaultSuite() {
 		debug.SetGCPercent(400) // as in childRuntimeEnv
+		buildCLI()
 	}
 	code := m.Run()
 	for _, line := range targetReport {
@@ -88,6 +89,13 @@ func TestMain(m *testing.M) {
 		code = max(code, 1)
 	}
 	os.Exit(code)
+}
+
+// isDefaultSuite reports whether this process runs all default tests, without instrumentation.
+func isDefaultSuite() bool {
+	isSet := func(name string) bool { return flag.Lookup("test."+name).Value.String() != "" }
+	isSelection := slices.ContainsFunc([]string{"run", "bench", "fuzz", "list"}, isSet)
+	return !isSelection && !withIntegration && !raceEnabled && testing.CoverMode() == ""
 }
 
 // unignoreSignals prevents child processes from inheriting ignored signals, as they would under
@@ -225,19 +233,29 @@ func rounds(short, long int) int {
 	return short
 }
 
-// slowRounds is rounds for an expensive test, which plays only a tenth of short without the
-// integration tag. .ci/run repeats each test that calls it with the tag.
-func slowRounds(short, long int) int {
-	if !withIntegration {
-		short = (short + 9) / 10
+// slowRounds is rounds for an expensive test. Without the integration tag, it plays a tenth of usual,
+// and with -short a hundredth. .ci/run finds the tests that call it, and runs them with the tag.
+func slowRounds(usual, long int) int {
+	switch {
+	case testing.Short():
+		usual /= 100
+	case !withIntegration:
+		usual /= 10
 	}
-	return rounds(short, long)
+	return rounds(max(usual, 1), long)
 }
 
-// skipIfShort keeps a test that starts processes out of "go test -short".
+// slowTest skips an expensive test without the integration tag. .ci/run finds its callers too.
+func slowTest(t *testing.T) {
+	if !withIntegration {
+		t.Skip("slow; needs -tags integration")
+	}
+}
+
+// skipIfShort keeps a test that starts processes or takes seconds out of "go test -short".
 func skipIfShort(tb testing.TB) {
 	if t, isTest := tb.(*testing.T); isTest && testing.Short() {
-		t.Skip("starts processes")
+		t.Skip("too slow for -short")
 	}
 }
 

@@ -201,6 +201,7 @@ func TestRaftPortAuthentication(t *testing.T) {
 // TestHandshakeLimit checks that the oldest pending handshakes are dropped beyond maxHandshakes,
 // that a real peer still gets in, and that the rest time out.
 func TestHandshakeLimit(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

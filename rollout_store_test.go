@@ -216,6 +216,7 @@ func TestSlowLeaderSkipsNoGroup(t *testing.T) {
 // TestRolloutNeedsEveryNode checks that there is no turn or override until every node has confirmed that
 // it can apply the first record, and that a new leader has that record before any instance checks in.
 func TestRolloutNeedsEveryNode(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
 	leader, followers := c.roles()
@@ -317,6 +318,7 @@ func TestCheckInIsBounded(t *testing.T) {
 // TestStoppedGroupsMakeRoom checks that groups without instances keep no other from starting or from
 // taking a change, and that a failure is not forgotten for the sake of room.
 func TestStoppedGroupsMakeRoom(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	n, ns := startCluster(t, 1).nodes[0], "web"
 	n.put(t, ns, "A", "1")

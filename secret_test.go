@@ -508,6 +508,7 @@ func TestUnlabelledSecretWithRedactedList(t *testing.T) {
 }
 
 func TestRecipientSequences(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	testRecipientSequences(t, 3, 10)
 }
