@@ -7,6 +7,7 @@ package main
 import (
 	"log/slog"
 	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"github.com/zitadel/oidc/v3/example/server/exampleop"
@@ -59,7 +60,9 @@ func TestZitadelLogin(t *testing.T) {
 	c, address := startZitadelCluster(t)
 	v := ssoClient{t, address}
 	_, msg := v.login("zitadel", "ana")
-	mustContain(t, msg, "no API key matches")
+	if !strings.Contains(msg, "no API key matches") {
+		t.Errorf("got %s, want a refusal", msg)
+	}
 
 	newShell(t, adminKey, c.nodes...).wantExit(0, "", "key add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
 	ana, msg := v.login("zitadel", "ana")
@@ -68,5 +71,7 @@ func TestZitadelLogin(t *testing.T) {
 	}
 	mustContain(t, v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
 	_, msg = v.login("zitadel", "bob")
-	mustContain(t, msg, "no verified email")
+	if !strings.Contains(msg, "no verified email") {
+		t.Errorf("got %s, want a refusal", msg)
+	}
 }

@@ -666,12 +666,12 @@ func TestConsoleRollingGroups(t *testing.T) {
 	n.patch(t, "as-reader", `{"LEVEL":"bad","OTHER":"1"}`)
 	failed := n.lastEvent(t, "as-reader").Revision
 	p.visit("#/")
-	p.waitText("Rollout failed in as-reader. was not rolled back.", "#failures")
+	p.waitText("Rollout failed in as-reader. The change to LEVEL, OTHER was not rolled back.", "#failures")
 	p.click("Details")
 	p.waitText(fmt.Sprintf("Revision @%d of as-reader by ops@test changed LEVEL, OTHER.", failed), "#failures")
 	limited := b.openSignedIn(n, c.putAPIKey("limited", `{"role":"admin","namespaces":["common"]}`), "")
 	limited.waitText("Rollout to sh failed. The change is in a layer that you cannot read.", "#failures")
-	limited.waitFor(`!$('main').innerText.includes('Rollout failed')`)
+	limited.waitText("Rollout failed", ".status") // as on the group's card
 	limited.click("Details")
 	limited.waitFor(`!/Revision|LEVEL|Restore/.test($('failures').innerText) && document.querySelectorAll('.failure').length === 1`)
 	n.put(t, "as-reader", "LEVEL", "3")
@@ -1816,7 +1816,7 @@ func TestConsoleApplications(t *testing.T) {
 
 	n.put(t, ns, "LEVEL", "bad")
 	p.waitText(fmt.Sprintf("@%d Changes since exit status 3", good), "tbody")
-	p.waitText("1 instance: 1 failed", "#total")
+	p.waitText("Rollout failed", "#total")
 	for _, view := range []string{"#/" + ns, "#/-/service/" + service} {
 		p.visit(view)
 		p.waitText("Rollout failed in "+ns, "#failures")
@@ -1826,9 +1826,8 @@ func TestConsoleApplications(t *testing.T) {
 	}
 	p.visit("#/")
 	p.fill("Filter services", service)
-	p.waitText(service+" dev 1 prod 1 1 failed", "tbody")
+	p.waitText(service+" dev 1 prod 1 1 running Rollout failed", "tbody")
 	n.put(t, ns, "LEVEL", "2")
-	p.waitGone("1 failed")
 	p.waitGone("Rollout failed")
 }
 
@@ -1847,7 +1846,7 @@ func TestConsoleSyncedObjects(t *testing.T) {
 	report := keepReporting(t, n, readerKey, ns, db)
 	p := b.openSignedIn(n, adminKey, "#/-/applications/"+ns)
 	p.waitText("secret/db@shop", "tbody")
-	p.waitText("1 instance: 1 at next start", "#total")
+	p.waitText("at next start", "tbody")
 
 	save := func(level, duration string) {
 		t.Helper()

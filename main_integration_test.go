@@ -91,7 +91,7 @@ mkdir go-build
 ln -s "$(readlink confman)" go-build/confman # mimics the path that go run builds to
 go() {
 	case "$*" in
-	"run .") ./go-build/confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done; cat out ;;
+	"run .") ./go-build/confman >out 2>&1 & until grep -qs ^curl out; do sleep 0.1; done; cat out ;;
 	"run . -config "*) shift 2; confman "$@" >"$4.log" 2>&1 & declare -g "$4=$!" ;; # sets $node1 etc.
 	run*) shift 2; confman "$@" ;;
 	esac

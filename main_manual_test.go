@@ -137,6 +137,7 @@ until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
 `+pageSetup["README.md"])
 	for i, out := range outputs {
 		outputs[i] = strings.NewReplacer("127.0.0.1:5002", "127.0.0.1:5000", "127.0.0.1:5003", "127.0.0.1:5001").Replace(out)
+		outputs[i] = regexp.MustCompile(`.* level=WARN .*\n|.*(in use|is taken).*\n`).ReplaceAllString(outputs[i], "") // about the port and the directory
 	}
 	checkBlockOutputs(t, "README.md", blocks, outputs)
 }
