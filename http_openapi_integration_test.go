@@ -6,10 +6,8 @@ package main
 
 import (
 	"regexp"
-	"strings"
 	"testing"
 
-	"github.com/pb33f/jsonschema/v6"
 	"github.com/pb33f/libopenapi/datamodel"
 )
 
@@ -17,18 +15,19 @@ import (
 // its operation IDs are unique.
 func TestOpenAPIValid(t *testing.T) {
 	t.Parallel()
-	metaSchema, err := jsonschema.UnmarshalJSON(strings.NewReader(datamodel.OpenAPI31SchemaData))
+	metaSchema, err := compileSchema([]byte(datamodel.OpenAPI31SchemaData))
 	if err != nil {
 		t.Fatal(err)
 	}
-	const metaSchemaURL = "https://spec.openapis.org/oas/3.1/schema"
-	compiler := jsonschema.NewCompiler()
-	if err := compiler.AddResource(metaSchemaURL, metaSchema); err != nil {
-		t.Fatal(err)
-	}
 	spec := publishedSpec(t)
-	if err := compiler.MustCompile(metaSchemaURL).Validate(spec.doc); err != nil {
+	if err := metaSchema.Validate(spec.doc); err != nil {
 		t.Error(err)
+	}
+	invalid := publishedSpec(t)
+	failure, _ := invalid.resolve("/components/responses/Failure")
+	failure.(map[string]any)["unknown"] = true
+	if metaSchema.Validate(invalid.doc) == nil {
+		t.Error("a response with an unknown field is valid")
 	}
 	for _, m := range regexp.MustCompile(`"\$ref": "#([^"]+)"`).FindAllSubmatch(openapiJSON, -1) {
 		if target, _ := spec.resolve(string(m[1])); target == nil {

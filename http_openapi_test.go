@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"compress/gzip"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -26,7 +27,7 @@ import (
 	"testing"
 
 	gocmp "github.com/google/go-cmp/cmp"
-	"github.com/pb33f/jsonschema/v6"
+	"github.com/google/jsonschema-go/jsonschema"
 )
 
 // TestOpenAPIRoutes checks that the route table and the spec agree on each operation's parameters,
@@ -53,7 +54,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		}
 		if rt.example != "" {
 			var err error
-			if r.Example, err = jsonschema.UnmarshalJSON(strings.NewReader(rt.example)); err != nil {
+			if r.Example, err = decodeAny([]byte(rt.example)); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 		}
@@ -235,7 +236,7 @@ func TestOpenAPIHeaders(t *testing.T) {
 // publishedSpec returns the spec as clients see it, without the constraints that compileSpec adds.
 func publishedSpec(t *testing.T) *apiSpec {
 	t.Helper()
-	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(openapiJSON))
+	doc, err := decodeAny(openapiJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -385,9 +386,9 @@ func TestOpenAPIValidator(t *testing.T) {
 		mutate              func(*httpResponse)
 	}{
 		{"GET", entry, adminKey, "extra field", "additional properties", body(`{`, `{"more":1,`)},
-		{"GET", entry, adminKey, "missing field", "missing property", body(`"type":"string",`, ``)},
-		{"GET", entry, adminKey, "wrong field type", "want string", body(`"value":"v"`, `"value":1`)},
-		{"GET", entry, adminKey, "invalid time", "date-time", body(`"updatedAt":"`, `"updatedAt":"on `)},
+		{"GET", entry, adminKey, "missing field", "missing properties", body(`"type":"string",`, ``)},
+		{"GET", entry, adminKey, "wrong field type", `want "string"`, body(`"value":"v"`, `"value":1`)},
+		{"GET", entry, adminKey, "invalid time", "updatedAt", body(`"updatedAt":"`, `"updatedAt":"on `)},
 		{"GET", entry, adminKey, "invalid JSON", "not JSON", body(`}`, ``)},
 		{"GET", entry, adminKey, "unlisted status", "status 202", status(202)},
 		{"GET", entry, adminKey, "error status with a success body", "type application/json", func(resp *httpResponse) {
@@ -408,7 +409,7 @@ func TestOpenAPIValidator(t *testing.T) {
 		{"HEAD", entry, adminKey, "extra header", "Confman-Other is not documented", header("Confman-Other", "1")},
 		{"HEAD", entry, adminKey, "unlisted status", "status 202", status(202)},
 		{"GET", entry, "", "wrong problem type", "has status", body(`errors/unauthorized`, `errors/forbidden`)},
-		{"GET", entry, "", "no problem type", "missing property", body(`"type":"https://confman/errors/unauthorized",`, ``)},
+		{"GET", entry, "", "no problem type", "missing properties", body(`"type":"https://confman/errors/unauthorized",`, ``)},
 		{"GET", entry, "", "outcome on a read", "outcome", body(`{`, `{"outcome":"not-applied",`)},
 		{"GET", entry, "", "no challenge", "Www-Authenticate is missing", header("WWW-Authenticate", "")},
 		{"GET", entry, "", "status differs from body", "has status", func(resp *httpResponse) {
@@ -420,7 +421,7 @@ func TestOpenAPIValidator(t *testing.T) {
 			body(`"outcome":"not-applied"`, `"outcome":"unknown"`)},
 		{"GET", "/api/v1/config/app?stale", adminKey, "extra nested field", "additional properties",
 			body(`"items":[{`, `"items":[{"more":1,`)},
-		{"GET", "/api/v1/audit/app?stale", adminKey, "unknown action", "must be one of", body(`config.set`, `config.get`)},
+		{"GET", "/api/v1/audit/app?stale", adminKey, "unknown action", "enum", body(`config.set`, `config.get`)},
 		{"GET", "/openapi.json", "", "no CSP", "Content-Security-Policy is missing", header("Content-Security-Policy", "")},
 		{"GET", ready, "", "200 with a not-ready body", "", func(resp *httpResponse) { resp.status = 200 }},
 		{"GET", unknown, "", "200 for an unknown path", "status 200", status(200)},
@@ -605,10 +606,10 @@ func TestSwagger(t *testing.T) {
 // An apiSpec is openapi.json, compiled for validating responses.
 type apiSpec struct {
 	doc      map[string]any
-	schemas  *jsonschema.Compiler
+	schemas  map[string]*jsonschema.Resolved // by their text; only one goroutine at a time may call compile
 	paths    []*specPath
 	unrouted map[int]*specResponse // 400, 404 and 405 for requests that match no operation
-	event    *jsonschema.Schema
+	event    *jsonschema.Resolved
 	events   atomic.Int64
 }
 
@@ -627,7 +628,7 @@ type specOperation struct {
 
 // A specResponse describes an operation's responses with one status code.
 type specResponse struct {
-	headers  map[string]*jsonschema.Schema
+	headers  map[string]*jsonschema.Resolved
 	required []string
 	media    map[string]*specMedia            // by media type, or noBody
 	byParam  map[string]map[string]*specMedia // replaces media if that query parameter is set
@@ -636,7 +637,7 @@ type specResponse struct {
 
 // A specMedia describes a response in one media type.
 type specMedia struct {
-	schema       *jsonschema.Schema        // nil if there is no body
+	schema       *jsonschema.Resolved      // nil if there is no body
 	extraHeaders map[string]*regexp.Regexp // allowed values of headers that the spec omits
 	required     []string                  // extraHeaders that must be present
 	seen         atomic.Int64
@@ -778,9 +779,6 @@ const (
 	maxLargeChecks = 5
 )
 
-// specURL is the base URL of the spec's schemas.
-const specURL = "https://confman/openapi.json"
-
 // sharedSpec returns the compiled spec that all tests in this process share.
 var sharedSpec = sync.OnceValue(func() *apiSpec {
 	spec, err := compileSpec(openapiJSON)
@@ -792,7 +790,7 @@ var sharedSpec = sync.OnceValue(func() *apiSpec {
 
 // compileSpec compiles an OpenAPI document, tightened by testdata/strict.json and closeObjects.
 func compileSpec(text []byte) (*apiSpec, error) {
-	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
+	doc, err := decodeAny(text)
 	if err != nil {
 		return nil, err
 	}
@@ -800,18 +798,13 @@ func compileSpec(text []byte) (*apiSpec, error) {
 	if err != nil {
 		return nil, err
 	}
-	patch, err := jsonschema.UnmarshalJSON(bytes.NewReader(strict))
+	patch, err := decodeAny(strict)
 	if err != nil {
 		return nil, fmt.Errorf("testdata/strict.json: %v", err)
 	}
 	doc = mergePatch(doc, patch)
 	closeObjects(doc)
-	spec := &apiSpec{doc: doc.(map[string]any), schemas: jsonschema.NewCompiler(), unrouted: map[int]*specResponse{}}
-	spec.schemas.DefaultDraft(jsonschema.Draft2020)
-	spec.schemas.AssertFormat()
-	if err := spec.schemas.AddResource(specURL, doc); err != nil {
-		return nil, err
-	}
+	spec := &apiSpec{doc: doc.(map[string]any), schemas: map[string]*jsonschema.Resolved{}, unrouted: map[int]*specResponse{}}
 
 	routes := map[string]*route{}
 	for _, operations := range nativeEndpoints() {
@@ -973,7 +966,7 @@ func (spec *apiSpec) compileResponse(ptr string, status int, name string) (*spec
 		return nil, fmt.Errorf("openapi.json has no %s", ptr)
 	}
 	resp := &specResponse{
-		headers: map[string]*jsonschema.Schema{},
+		headers: map[string]*jsonschema.Resolved{},
 		media:   map[string]*specMedia{},
 		byParam: map[string]map[string]*specMedia{},
 		seen:    new(atomic.Int64),
@@ -1037,8 +1030,67 @@ func newMedia(status int, name, mediaType string) *specMedia {
 	return m
 }
 
-func (spec *apiSpec) compile(ptr string) (*jsonschema.Schema, error) {
-	return spec.schemas.Compile(specURL + "#" + ptr)
+// compile compiles the schema at ptr.
+func (spec *apiSpec) compile(ptr string) (*jsonschema.Resolved, error) {
+	schema, _ := spec.resolve(ptr)
+	if schema == nil {
+		return nil, fmt.Errorf("openapi.json has no %s", ptr)
+	}
+	text, err := json.Marshal(spec.inline(schema))
+	if err != nil {
+		return nil, err
+	}
+	if spec.schemas[string(text)] == nil {
+		spec.schemas[string(text)], err = compileSchema(text)
+	}
+	return spec.schemas[string(text)], err
+}
+
+// inline returns a copy of a schema that refers to nothing outside itself. It also gives each
+// date-time a pattern, because the validator ignores formats.
+func (spec *apiSpec) inline(v any) any {
+	switch v := v.(type) {
+	case []any:
+		list := make([]any, len(v))
+		for i, item := range v {
+			list[i] = spec.inline(item)
+		}
+		return list
+	case map[string]any:
+		schema := map[string]any{}
+		if v["format"] == "date-time" {
+			schema["pattern"] = `^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[-+]\d\d:\d\d)$`
+		}
+		for keyword, value := range v {
+			schema[keyword] = spec.inline(value)
+		}
+		if ref, ok := v["$ref"].(string); ok {
+			target, _ := spec.resolve(strings.TrimPrefix(ref, "#"))
+			others, _ := schema["allOf"].([]any)
+			schema["allOf"] = append(others, spec.inline(target))
+			delete(schema, "$ref")
+		}
+		return schema
+	}
+	return v
+}
+
+// compileSchema compiles a JSON Schema. Every node and CLI process of the tests initializes this
+// library, so it must be one that does no work at startup.
+func compileSchema(text []byte) (*jsonschema.Resolved, error) {
+	var schema jsonschema.Schema
+	if err := json.Unmarshal(text, &schema); err != nil {
+		return nil, err
+	}
+	return schema.Resolve(nil)
+}
+
+func decodeAny(text []byte) (v any, err error) {
+	err = json.Unmarshal(text, &v)
+	if _, isHugeNumber := errors.AsType[*json.UnmarshalTypeError](err); isHugeNumber {
+		return v, nil // a setting may be 1e999, and the rest has been decoded
+	}
+	return v, err
 }
 
 // findPath returns the spec path that matches a request target, or nil. Like the server, it does
@@ -1159,7 +1211,7 @@ func (spec *apiSpec) check(method, target string, resp *httpResponse) error {
 
 	var body any = string(resp.body)
 	if strings.HasSuffix(mediaType, "json") {
-		if body, err = jsonschema.UnmarshalJSON(bytes.NewReader(resp.body)); err != nil {
+		if body, err = decodeAny(resp.body); err != nil {
 			return fmt.Errorf("body is not JSON: %v", err)
 		}
 	}
@@ -1253,7 +1305,7 @@ func documentedEvent(data string) error {
 	if n := spec.events.Add(1); n > sampleAfter && n%sampleInterval != 0 {
 		return nil
 	}
-	v, err := jsonschema.UnmarshalJSON(strings.NewReader(data))
+	v, err := decodeAny([]byte(data))
 	if err == nil {
 		err = spec.event.Validate(v)
 	}

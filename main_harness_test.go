@@ -71,9 +71,8 @@ func TestMain(m *testing.M) {
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
 	useRAMDisk()
-	if isDefaultSuite() {
+	if !withIntegration && !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400) // as in childRuntimeEnv
-		buildCLI()
 	}
 	code := m.Run()
 	for _, line := range targetReport {
@@ -91,11 +90,13 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// isDefaultSuite reports whether this process runs all default tests, without instrumentation.
-func isDefaultSuite() bool {
-	isSet := func(name string) bool { return flag.Lookup("test."+name).Value.String() != "" }
-	isSelection := slices.ContainsFunc([]string{"run", "bench", "fuzz", "list"}, isSet)
-	return !isSelection && !withIntegration && !raceEnabled && testing.CoverMode() == ""
+// executable returns the path of the test binary, which is also the server and the CLI.
+func executable(tb testing.TB) string {
+	exe, err := os.Executable()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return exe
 }
 
 // unignoreSignals prevents child processes from inheriting ignored signals, as they would under
@@ -895,10 +896,7 @@ type pause struct{ start, end time.Time }
 func (n *node) start() {
 	n.tb.Helper()
 	skipIfShort(n.tb)
-	exe, err := os.Executable()
-	if err != nil {
-		n.tb.Fatal(err)
-	}
+	exe := executable(n.tb)
 	cmd := exec.Command(cmp.Or(n.exe, exe), n.args...)
 	cmd.Dir = n.cwd
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0 atexit_sleep_ms=0")

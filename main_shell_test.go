@@ -46,38 +46,10 @@ func newShell(tb testing.TB, key string, nodes ...*node) *shell {
 	}}
 }
 
-// builtCLI is the path of the real binary, if buildCLI has built it.
-var builtCLI string
-
-// buildCLI builds the real binary. The default suite runs thousands of commands, and the test binary
-// takes twice as long to start, mostly because the JSON Schema library compiles its metaschemas.
-func buildCLI() {
-	if testing.Short() {
-		return
-	}
-	builtCLI = filepath.Join(suite.TempDir(), "confman")
-	out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s", "-o", builtCLI, ".").CombinedOutput()
-	if err != nil {
-		suite.Fatalf("go build: %v\n%s", err, out)
-	}
-}
-
-// executable returns the path of the CLI. Only the test binary knows TEST_IS_HOST; see nodeMain.
-func (s *shell) executable() string {
-	if builtCLI != "" && !slices.Contains(s.env, "TEST_IS_HOST=1") {
-		return builtCLI
-	}
-	exe, err := os.Executable()
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	return exe
-}
-
 // command returns a CLI command that has not been started.
 func (s *shell) command(args ...string) *exec.Cmd {
 	s.tb.Helper()
-	exe := s.executable()
+	exe := executable(s.tb)
 	cmd := exec.Command(exe, args...)
 	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), childRuntimeEnv(s.tb), s.env)
 	return cmd
@@ -224,7 +196,7 @@ func (s *shell) runInTerminalWithStdin(stdin io.Reader, reply func(printed strin
 //	go           wait until the test has done so
 func (s *shell) binDir() string {
 	s.tb.Helper()
-	exe := s.executable()
+	exe := executable(s.tb)
 	dir := filepath.Join(s.dir, "bin")
 	if err := os.Mkdir(dir, 0o700); errors.Is(err, os.ErrExist) {
 		return dir
@@ -338,10 +310,7 @@ func (s *shell) wantInTerminal(wantCode int, phrase string, reply func(string) s
 // helpText returns the output of confman -help.
 func helpText(t *testing.T) string {
 	t.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	exe := executable(t)
 	cmd := exec.Command(exe, "-help")
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode)
 	out, err := cmd.CombinedOutput()
