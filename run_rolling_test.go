@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // TestRunRolling follows a group whose API key is a reader's through a bad change that stays stored.
@@ -186,6 +187,47 @@ func TestReportsAfterReplacement(t *testing.T) {
 		if r := newRollout([]runningProgram{{programReport: report}}, nil, 5); !r.isUnsuccessful() || max(report.Seen, report.Revision) > 5 {
 			t.Errorf("%s: got %+v, which is not behind revision 5", name, report)
 		}
+	}
+}
+
+// TestTurnOvertakenByOverride checks that an instance hands back a turn which the leader granted before
+// it knew that the same settings, as an override, had crashed the application.
+func TestTurnOvertakenByOverride(t *testing.T) {
+	t.Parallel()
+	settings := func(etag, level string) layers {
+		ls := layersFrom(&apiClient{}, typedValues("LEVEL = "+level))
+		ls[0].ETag = etag
+		return ls
+	}
+	in := &instance{namespaces: references{{ns: "web"}}, inGroup: true, uptime: func() time.Duration { return time.Minute }}
+	in.latest = settings(`"1"`, "1")
+	in.startWithLatest(nil)
+	in.pass()
+	in.latest = settings(`"2"`, "bad")
+	p := &rollingPacer{in: in, app: &application{phase: phaseRunning}, reloader: &reloader{}, judge: &judge{}, link: &groupLink{}}
+	var response checkInResponse
+	response.Record.Good = revisions{2}
+	response.Record.Target = revisions{2}
+	response.Record.Override = 3
+	restarts := func(turnAt int64) (hasRestarted bool) {
+		p.link.response = &leaderResponse{checkInResponse: response, turnAt: turnAt}
+		p.step(func(layers) {
+			hasRestarted = true
+			in.takeTurn()
+		})
+		return hasRestarted
+	}
+
+	if !restarts(0) {
+		t.Fatal("the instance did not take the override")
+	}
+	in.giveUp("exit status 3")
+	response.Turn = true
+	if restarts(0) {
+		t.Fatal("the instance took a turn that is older than its crash")
+	}
+	if !restarts(in.status.TurnAt) {
+		t.Error("the instance did not take a later turn")
 	}
 }
 
