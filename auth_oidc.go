@@ -173,7 +173,7 @@ func proveLogin(ring *keyRing, i issuerConfig, claims tokenClaims) (proof loginP
 		return proof, errForbidden.errorf("cannot identify you: %s sent no %s claim, which the issuer's Actor setting requires", i.Name, i.Actor)
 	case name == "":
 		return proof, errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set TrustEmail, or set Actor to another claim", i.Name)
-	case !keyNamePattern.MatchString(name):
+	case !keyNamePattern().MatchString(name):
 		return proof, errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
 	case keys == nil:
 		return proof, errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,

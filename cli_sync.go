@@ -89,7 +89,7 @@ const maxKubeName = 63
 
 var (
 	kubeNamePattern = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$`)
-	kubeKeyPattern  = regexp.MustCompile(`^\.?[-\w][-.\w]{0,251}$`)
+	kubeKeyPattern  = lazyRegexp(`^\.?[-\w][-.\w]{0,251}$`)
 )
 
 // parseSyncSpec parses "KIND/NAME [flags] NAMESPACE[,NAMESPACE...]".
@@ -121,7 +121,7 @@ func parseSyncSpec(arg string, healthy time.Duration) (spec syncSpec, err error)
 		return spec, errors.New("-healthy has no effect with -no-restart")
 	}
 	for _, f := range spec.delivery.files {
-		if !kubeKeyPattern.MatchString(f.path) {
+		if !kubeKeyPattern().MatchString(f.path) {
 			return spec, fmt.Errorf("-file: %s is not a valid key of a %s; use letters, digits, hyphens, dots and underscores", f.path, kind)
 		}
 	}
