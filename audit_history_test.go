@@ -326,7 +326,7 @@ func TestHistoryWithScopedKey(t *testing.T) {
 // TestOverlappingReverts lets temporary changes expire in random order, mixed with permanent
 // changes, keeps and trims. A reverted key must end up with its newest permanent value.
 func TestOverlappingReverts(t *testing.T) {
-	skipIfShort(t)
+	slowTest(t)
 	t.Parallel()
 	r, ts := seededRand(t), newTestStore(t, t.TempDir())
 	type value struct {

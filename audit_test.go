@@ -763,7 +763,7 @@ func TestTrimBoundsFileSize(t *testing.T) {
 // TestAuditLogPagination checks that paging through the audit log returns each event once and in
 // order, despite concurrent writes.
 func TestAuditLogPagination(t *testing.T) {
-	skipIfShort(t)
+	slowTest(t)
 	t.Parallel()
 	var ts *testStore
 	var s *server

@@ -987,7 +987,7 @@ func TestSyncRandomSchedules(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	random := seededRand(t)
-	for range rounds(8, 500) {
+	for range slowRounds(8, 500) {
 		syncTest(t, "secret/web shop", func(w *syncWorld) {
 			paths, latest := []string{webPath, workerPath, dbPath}[random.IntN(2):][:2], "1"
 			w.deploy(paths...)

@@ -24,9 +24,19 @@ import (
 // TestCLI runs the scripts in testdata/script. The README there describes their environment.
 func TestCLI(t *testing.T) {
 	t.Parallel()
+	runCLIScripts(t, "testdata/script")
+}
+
+func TestSlowCLI(t *testing.T) {
+	slowTest(t)
+	t.Parallel()
+	runCLIScripts(t, "testdata/script/slow")
+}
+
+func runCLIScripts(t *testing.T, dir string) {
 	bin := newShell(t, "").binDir()
 	testscript.Run(t, testscript.Params{
-		Dir:                "testdata/script",
+		Dir:                dir,
 		UpdateScripts:      *update,
 		RequireUniqueNames: true,
 		Setup:              func(env *testscript.Env) error { return setupScript(env, bin) },

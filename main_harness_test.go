@@ -121,6 +121,9 @@ func nodeMain(id string) {
 	if os.Getenv("TEST_IS_HOST") != "" {
 		containerMarkers = nil // the tests may be running in a container
 	}
+	if os.Getenv("TEST_IS_IDLE") != "" {
+		commitTimeout *= 10 // which cuts the CPU time of an idle cluster
+	}
 	count := make(chan os.Signal, 1)
 	signal.Notify(count, syscall.SIGUSR1)
 	go func() {
@@ -511,7 +514,13 @@ func sharedCluster(t *testing.T) *cluster {
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.cluster == nil {
-		suite.cluster = startCluster(&suite, 3, stableLeader)
+		suite.cluster = newCluster(&suite, 3, stableLeader)
+		if !withIntegration {
+			for _, n := range suite.cluster.nodes {
+				n.env = append(n.env, "TEST_IS_IDLE=1")
+			}
+		}
+		suite.cluster.start()
 	}
 	return suite.cluster.forTest(t)
 }

@@ -270,8 +270,9 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 }
 
 // commitTimeout is Raft's CommitTimeout: after one to two times this period without new entries, the
-// leader sends its commit index. A shorter one would increase the load on an idle cluster.
-const commitTimeout = 20 * time.Millisecond
+// leader sends its commit index. A shorter one would increase the load on an idle cluster. Only
+// tests change it.
+var commitTimeout = 20 * time.Millisecond
 
 // newCommitNotice returns an empty request that declares the last entry of sent to be committed.
 func newCommitNotice(sent *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {

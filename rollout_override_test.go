@@ -237,6 +237,7 @@ func quotedCommand(message string) string {
 // TestNowAfterCrashingOverride checks that the advice after several overrides removes the one that
 // crashes the application, and no other.
 func TestNowAfterCrashingOverride(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	n := sharedNode(t)
 	for name, writes := range map[string][]string{

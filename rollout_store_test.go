@@ -22,6 +22,7 @@ import (
 // TestRolloutLockOut checks that a failed group falls silent when its credential loses access, and
 // that a new one with the same principal finds its record.
 func TestRolloutLockOut(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	issuer := newFakeIssuer(t)
 	c := startCluster(t, 1, func(doc map[string]any) {

@@ -262,10 +262,11 @@ func TestRulesEnforced(t *testing.T) {
 		t.Errorf("edit: got exit status %d, %s, want 1, %q", code, log, violation)
 	}
 
-	// For a file with 9,999 violations, the error lists the first 50 and quotes no value.
+	// For a file with many violations, the error lists the first 50 and quotes no value.
+	count := slowRounds(9999, 9999)
 	var rules, file strings.Builder
 	rules.WriteString("RULES_FOR=ruled-large\n")
-	for i := range 9999 {
+	for i := range count {
 		fmt.Fprintf(&rules, "N%04d=%d..%d\n", i, i, i)
 		fmt.Fprintf(&file, "N%04d=wrong%d\n", i, i)
 	}
@@ -276,7 +277,7 @@ func TestRulesEnforced(t *testing.T) {
 	code, out, log = s.run(file.String(), "set", "ruled-large")
 	lines := strings.Split(strings.TrimSuffix(benignNotes.ReplaceAllString(log, ""), "\n"), "\n")
 	listed := len(lines) == 51 && strings.Contains(lines[0], "N0000 must be 0..0") &&
-		strings.Contains(lines[50], "and 9949 more")
+		strings.Contains(lines[50], fmt.Sprintf("and %d more", count-50))
 	if code != 1 || out != "" || !listed || strings.Contains(log, "wrong") {
 		t.Errorf("setting a large file: got exit status %d, %s, %d lines: %.200s … %s",
 			code, out, len(lines), log, lines[len(lines)-1])
