@@ -317,7 +317,7 @@ func (s *syncer) correct(ctx context.Context, w *syncedWorkload, objects []*sync
 	t := w.trial
 	t.progress = newProgress()
 	t.corrected = append(t.corrected, periods...)
-	t.restarts = t.restarts + 1
+	t.restarts++
 	for _, o := range objects {
 		if !t.has(o) {
 			t.changes[o] = triedChange{}

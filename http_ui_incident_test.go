@@ -49,6 +49,7 @@ func TestConsoleIncident(t *testing.T) {
 	p.closeDialog()
 	p.review()
 	p.waitText("Up to 2 instances", "#skip")
+	p.waitText("not rolled back", "#impact")
 	p.waitFor(`!$('skip').querySelector('input').checked`)
 	p.click("Skip the rollout")
 	p.waitGone("rolled back automatically")

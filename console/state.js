@@ -53,7 +53,7 @@ export const state = {
   reverts: [], // temporary changes that have not reverted yet
   failures: [], // the failed and paused rollouts; see failures.js
   rollouts: {known: true, items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
-  instances: new Map(), // their reports by namespace; except on the home page, only failed ones
+  instances: new Map(), // their reports by namespace; only failed ones, unless the page shows a status
   guardedChanges: 0, // how many this tab will roll back if they fail
   namespaces: new Map(), // by name
   /** @type {Route} */
