@@ -512,7 +512,9 @@ func (m *accessModel) step(op int) {
 	case 26: // only the history shows that a restored secret has had another recipient
 		m.api("admin", "PUT", ns+"/RESTORED?raw&seal", plain)
 		before := fmt.Sprint(ns, "@", m.n.lastEvent(m, ns).Revision)
-		m.cli("owner", "share", "-always", "-y", ns, person, m.newKey(person))
+		next := m.newKey(person)
+		m.api("namer", "PUT", namesNamespace+"/"+person+"?raw", next) // share may be refused, and unshare needs the name
+		m.cli("owner", "share", "-always", "-y", ns, person, next)
 		delete(m.gone, person)
 		m.api("admin", "PUT", ns+"?key=RESTORED&from="+before, "")
 		m.check()
