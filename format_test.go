@@ -25,17 +25,6 @@ import (
 
 var documentFormats = []fileFormat{formatJSON, formatYAML, formatTOML, formatProperties}
 
-// typedValues converts lines such as "db/pool number 20". A line with only "=" as its type is a
-// string.
-func typedValues(lines ...string) map[string]typedValue {
-	values := map[string]typedValue{}
-	for _, line := range lines {
-		fields := strings.SplitN(line, " ", 3)
-		values[fields[0]] = typedValue{fields[2], strings.Replace(fields[1], "=", "string", 1)}
-	}
-	return values
-}
-
 func mustParseDocument(tb testing.TB, f fileFormat, text string) map[string]typedValue {
 	tb.Helper()
 	values, _, err := parseDocument(f, []byte(text), 0)

@@ -1059,7 +1059,7 @@ func (spec *apiSpec) inline(v any) any {
 	case map[string]any:
 		schema := map[string]any{}
 		if v["format"] == "date-time" {
-			schema["pattern"] = `^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[-+]\d\d:\d\d)$`
+			schema["pattern"] = `^\d{4}-(0[1-9]|1[0-2])-(0[1-9]|[12]\d|3[01])T([01]\d|2[0-3])(:[0-5]\d){2}(\.\d+)?(Z|[-+]\d\d:\d\d)$`
 		}
 		for keyword, value := range v {
 			schema[keyword] = spec.inline(value)

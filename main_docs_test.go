@@ -686,3 +686,24 @@ func TestKubernetesRecipes(t *testing.T) {
 		}
 	}
 }
+
+// TestWorkaroundList checks that the list at the top of raft_transport.go names existing
+// declarations.
+func TestWorkaroundList(t *testing.T) {
+	t.Parallel()
+	source := sources(t, false)
+	names := found(text(t, "raft_transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
+	if len(names) < 15 {
+		t.Errorf("found only %q, want at least 15 workarounds", names)
+	}
+	for _, name := range names {
+		owner, method, isMethod := strings.Cut(name, ".")
+		declared := `(?m)^(func|type) ` + name + `\b`
+		if isMethod {
+			declared = `(?m)^func \(\w+ \*?` + owner + `\) ` + method + `\(`
+		}
+		if !regexp.MustCompile(declared).MatchString(source) {
+			t.Errorf("%s is listed but not declared", name)
+		}
+	}
+}

@@ -251,3 +251,14 @@ func (i *testCert) write(tb testing.TB, certFile, keyFile string, intermediates 
 	writeFile(tb, keyFile, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 	writeFile(tb, certFile, chain)
 }
+
+// typedValues converts lines such as "db/pool number 20". A line with only "=" as its type is a
+// string.
+func typedValues(lines ...string) map[string]typedValue {
+	values := map[string]typedValue{}
+	for _, line := range lines {
+		fields := strings.SplitN(line, " ", 3)
+		values[fields[0]] = typedValue{fields[2], strings.Replace(fields[1], "=", "string", 1)}
+	}
+	return values
+}

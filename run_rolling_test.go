@@ -223,8 +223,9 @@ func TestTurnOvertakenByOverride(t *testing.T) {
 	}
 	in.giveUp("exit status 3")
 	response.Turn = true
-	if restarts(0) {
-		t.Fatal("the instance took a turn that is older than its crash")
+	p.link.turn = response.Record.Target
+	if restarts(0) || p.link.turn != nil {
+		t.Fatal("the instance kept a turn that is older than its crash")
 	}
 	if !restarts(in.status.TurnAt) {
 		t.Error("the instance did not take a later turn")
