@@ -1067,8 +1067,8 @@ func TestFrozenSentences(t *testing.T) {
 	n := sharedNode(t)
 	const ns = "/api/v1/config/frozen"
 	n.request(t, "PATCH", ns, `{"A":"1"}`)
-	h := n.request(t, "PATCH", ns+"?revert=1h", `{"A":"2"}`).header
-	revision, at := h.Get("Confman-Revision"), h.Get("Confman-Reverts-At")
+	at := n.request(t, "PATCH", ns+"?revert=1h", `{"A":"2"}`).header.Get("Confman-Reverts-At")
+	revision := fmt.Sprint(n.get(t, "frozen", "A").Revision) // Confman-Revision may be that of a later write
 	defer n.request(t, "DELETE", "/api/v1/reverts/"+revision, "")
 
 	note := fmt.Sprintf(`"A has this value only until %s, when change %s takes itself back; `+
