@@ -355,7 +355,11 @@ func TestInvalidConfig(t *testing.T) {
 // TestConfigWarnings checks the warnings about valid but unsafe settings.
 func TestConfigWarnings(t *testing.T) {
 	t.Parallel()
-	const nodes, api, readable = "peer traffic is unencrypted", "API traffic is unencrypted", "world-readable"
+	const (
+		nodes    = "peer traffic is unencrypted"
+		api      = "API traffic is unencrypted"
+		readable = "world-readable"
+	)
 	local := regexp.MustCompile(`10\.0\.1\.1(\d)`).ReplaceAllString(sampleConfig, "127.0.0.$1")
 	secret := `"Secret": "` + clusterSecret + `", "NodeId"`
 	const digest = `"sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"`

@@ -361,7 +361,11 @@ func TestOpenAPIValidator(t *testing.T) {
 		}
 		return &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
 	}
-	const entry, ready, unknown = "/api/v1/config/app/%6b?stale", "/health/ready", "/nowhere"
+	const (
+		entry   = "/api/v1/config/app/%6b?stale"
+		ready   = "/health/ready"
+		unknown = "/nowhere"
+	)
 	header := func(name, value string) func(*httpResponse) {
 		return func(resp *httpResponse) {
 			resp.header.Del(name)

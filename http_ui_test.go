@@ -176,7 +176,11 @@ func TestConsoleWrites(t *testing.T) {
 func TestConsoleMatrix(t *testing.T) {
 	t.Parallel()
 	b, n := openBrowser(t), consoleCluster(t).nodes[0]
-	const dev, staging, prod = "console-matrix-dev", "console-matrix-staging", "console-matrix-production"
+	const (
+		dev     = "console-matrix-dev"
+		staging = "console-matrix-staging"
+		prod    = "console-matrix-production"
+	)
 	n.patch(t, dev, `{"HOST":"dev","PORT":80,"GIFTS":true}`)
 	n.patch(t, staging, `{"HOST":"staging","PORT":80,"GIFTS":true,"AGE_RECIPIENTS":"`+newShell(t, adminKey, n).newAgeKey("age.key")+`"}`)
 	n.request(t, "PUT", keyPath(staging, "TOKEN")+"?seal", `{"value":"hunter2"}`)
