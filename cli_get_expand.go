@@ -24,6 +24,11 @@ func (c *getCmd) expandKey(ctx context.Context, ref reference, key, stored strin
 		return "", fmt.Errorf("key %s has just been deleted from %s", key, ref)
 	}
 	expanded, err := c.expandValues(onlyLayer(ref, values), map[string]string{key: stored}, true)
+	if c.hasDecrypted {
+		others := data.values()
+		delete(others, key) // the caller checks it
+		printNotes(foreignSecretNotes(ref.ns, others))
+	}
 	if v, ok := expanded[key]; ok {
 		return v.Value, nil
 	}
@@ -83,6 +88,7 @@ func (c *getCmd) expandValues(ls layers, printed map[string]string, decrypts boo
 		return v.typedValue, ls.keyDecryptionError(map[string]layerValue{v.key: v})
 	}
 	if !c.isOneKey { // a variable that get leaves out can still keep an application from starting
+		x.maxValue = maxVariableSize
 		if err := x.expandInto(all); err != nil {
 			return nil, err
 		}

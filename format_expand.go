@@ -220,11 +220,19 @@ func (x *expander) find(key, name string) (other string, exists bool, err error)
 		return x.keys[name], x.has(name), nil
 	}
 	earlier, err := x.before(x.values[key].layer)
-	if err != nil || earlier.keys[name] == "" {
-		return "", earlier.has(name), err
+	if err != nil {
+		return "", false, err
+	}
+	winner, _, _ := strings.Cut(key, overriddenMark)
+	for _, spelling := range []string{winner, envName(name)} { // as when opts overrides OPTS
+		if !earlier.has(name) && x.isOwnName(key, spelling) {
+			name = spelling
+		}
+	}
+	if earlier.keys[name] == "" {
+		return "", earlier.has(name), nil
 	}
 	v := earlier.values[earlier.keys[name]]
-	winner, _, _ := strings.Cut(key, overriddenMark)
 	other = strings.Join([]string{winner, strconv.Itoa(v.layer), earlier.keys[name]}, overriddenMark)
 	if !x.started[other] {
 		x.values[other] = v
