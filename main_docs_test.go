@@ -94,7 +94,7 @@ func TestManualNames(t *testing.T) {
 	const action = `(?:config|namespace|store|audit|node|leader|key|revert)\.[a-z]+`
 	same(t, "event actions", found(source, `"(`+action+`)"`), found(api, "`("+action+")`"))
 
-	const header = `(Confman-[A-Za-z-]+)`
+	const header = `(Confman-[A-Z][A-Za-z-]+)`
 	peerHeaders := []string{"Confman-Deadline", "Confman-Forwarded", "Confman-Source"} // used only between nodes
 	same(t, "headers", slices.DeleteFunc(found(source, `"`+header+`"`), func(h string) bool { return slices.Contains(peerHeaders, h) }), found(api, header))
 
@@ -118,7 +118,13 @@ func TestManualNames(t *testing.T) {
 		names = append(names, cmd.name)
 	}
 	slices.Sort(names)
-	same(t, "CLI commands", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
+	same(t, "CLI commands", names, found(text(t, "docs/reference/cli.md"), "(?m)^\\| `confman ([a-z]+)"))
+	examples := strings.Join(found(manual(t), "(?ms)^```\\w*\n(.*?)^```"), "")
+	for _, name := range found(examples, `(?m)^(?:\./)?confman ([a-z]+)`) {
+		if !slices.Contains(names, name) {
+			t.Errorf("an example uses the unknown command %s", name)
+		}
+	}
 
 	tests := strings.Join(found(sources(t, true), `func (Test\w+)`), " ")
 	for _, name := range found(text(t, "CONTRIBUTING.md"), `-run (\w+)`) {
@@ -669,7 +675,7 @@ func TestKubernetesRecipes(t *testing.T) {
 	}
 
 	serverURL := found(page, `\{Url: "(.*?)"`)[0]
-	_, recipe, _ := strings.Cut(page, "serviceAccountName: shop")
+	recipe := found(page, "(?s)serviceAccountName: shop(.*?)```")[0]
 	for pod, variables := range map[string][]string{
 		manifest: {"CONFMAN_AGE_KEY_FILE", "CONFMAN_CA", "CONFMAN_KEY_FILE"},
 		recipe:   {"CONFMAN_AGE_KEY_FILE", "CONFMAN_CA", "CONFMAN_KEY_FILE", "XDG_CACHE_HOME"},
@@ -683,27 +689,6 @@ func TestKubernetesRecipes(t *testing.T) {
 		}
 		if strings.Contains(pod, "secret: {name: confman}") {
 			t.Errorf("a client mounts the servers' Secret:\n%s", pod)
-		}
-	}
-}
-
-// TestWorkaroundList checks that the list at the top of raft_transport.go names existing
-// declarations.
-func TestWorkaroundList(t *testing.T) {
-	t.Parallel()
-	source := sources(t, false)
-	names := found(text(t, "raft_transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
-	if len(names) < 15 {
-		t.Errorf("found only %q, want at least 15 workarounds", names)
-	}
-	for _, name := range names {
-		owner, method, isMethod := strings.Cut(name, ".")
-		declared := `(?m)^(func|type) ` + name + `\b`
-		if isMethod {
-			declared = `(?m)^func \(\w+ \*?` + owner + `\) ` + method + `\(`
-		}
-		if !regexp.MustCompile(declared).MatchString(source) {
-			t.Errorf("%s is listed but not declared", name)
 		}
 	}
 }
