@@ -954,6 +954,20 @@ func TestConsoleLayout(t *testing.T) {
 	p.waitFor(`document.querySelector('td.cell').offsetWidth > 110 && document.documentElement.scrollWidth <= innerWidth`)
 }
 
+// TestConsoleKeyNames checks that a long list of permissions does not break the name of an API key.
+func TestConsoleKeyNames(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	var namespaces []string
+	for i := range 30 {
+		namespaces = append(namespaces, fmt.Sprintf("service%d-*", i))
+	}
+	n.addKey(t, "dashboard", "reader", namespaces...)
+	p := b.openAtWidth(n, adminKey, "#/-/access", 1280)
+	p.waitText("dashboard", "tbody")
+	p.waitFor(`[...document.querySelectorAll('tbody th .mono')].every(e => e.offsetHeight < 30)`) // one line
+}
+
 // BenchmarkConsole opens a namespace of 100,000 keys from a blank tab with an empty cache. It reports
 // the time from the start of navigation until the first rows are painted, which should be under
 // 300 ms, and how long a change takes to appear.

@@ -66,13 +66,61 @@ func TestConsoleIncident(t *testing.T) {
 	p.waitSaved()
 	waitForStarts(t, instances, "old typo old", "old typo old")
 
-	// The review shows the leader's refusal before the save.
-	n.put(t, ns, "PENDING", "1")
+	// The review shows the leader's refusal before the save, and leads to the change that is in the way.
+	pending := n.put(t, ns, "PENDING", "1").Revision
+	n.waitForRollout(t, ns, rolloutPaused, 2)
 	p.visit("#/" + ns + "/LEVEL")
 	p.fill("Value", "new")
 	p.review()
 	p.click("Skip the rollout")
 	p.waitText("PENDING", "#skip .danger")
+	p.waitText(fmt.Sprint("@", pending), "#skip .danger a")
+	p.evalString(`document.querySelector('#skip .danger a').click(), ''`)
+	p.click(fmt.Sprintf("Undo revision %d of %s", pending, ns))
+	p.confirm()
+	p.visit("#/" + ns + "/LEVEL")
+	p.review()
+	p.click("Skip the rollout")
+	p.click("Save in production")
+	p.waitSaved()
+	for _, svc := range instances {
+		svc.waitForNote("new")
+	}
+}
+
+// TestConsoleReviewInOutage reviews a layer that a group in an outage shares with a healthy one, over a
+// connection that drops requests.
+func TestConsoleReviewInOutage(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "common", "LEVEL", "1")
+	database := filepath.Join(t.TempDir(), "database")
+	writeFile(t, database, "")
+	startRolling(t, n.addKey(t, "down", "reader", "common"), n, "-probe", "test -e "+database, "common")
+	startRolling(t, n.addKey(t, "up", "app", "common"), n, "common")
+	p := b.openSignedIn(n, adminKey, "#/common/LEVEL")
+	p.allowErrors("412")
+	p.waitText("2 healthy", "#status")
+	os.Remove(database)
+	p.waitText("1 failing", "#status")
+
+	p.evalString(`{
+		const fetch = window.fetch
+		window.isDropping = true
+		window.fetch = (url, ...rest) =>
+			isDropping && /common.programs/.test(url) ? Promise.reject(new TypeError('offline')) : fetch(url, ...rest)
+	}; ''`)
+	p.fill("Value", "2")
+	p.review()
+	p.waitFor(`!!document.querySelector('#impact .warning') && !$('skip').hidden`)
+	p.evalString(`isDropping = false, ''`)
+	p.waitText("Up to 2 instances", "#skip")
+
+	// Only the healthy group can have the change rolled back, and it needs no tab for that.
+	p.waitText("API key down", "#impact .error")
+	p.waitText("rolled back automatically", "#impact")
+	p.waitGone("not rolled back")
+	p.waitGone("Roll back if it fails")
 }
 
 // TestConsoleHealthOfOthers checks that an instance without -rolling that has rejected a change does
@@ -98,6 +146,21 @@ func TestConsoleHealthOfOthers(t *testing.T) {
 	p.waitText("Health unknown", ".status")
 	p.visit("#/")
 	p.waitText("Health unknown", ".status")
+}
+
+// TestConsoleTrialOfOthers checks that an instance without -rolling is not up to date while it tries a
+// change.
+func TestConsoleTrialOfOthers(t *testing.T) {
+	t.Parallel()
+	const ns = "shop-production"
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop-dev", "LEVEL", "dev")
+	n.put(t, ns, "LEVEL", "1")
+	svc := newShell(t, adminKey, n).startService("-healthy", "1h", ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	svc.waitForNote("2")
+	b.openSignedIn(n, adminKey, "").waitStatus("1 starting, Rolling out")
 }
 
 // TestConsoleWhatHappened follows a failure that the leader has kept, after one that it has rolled back.

@@ -9,7 +9,7 @@ import {batchRequest, send, getAll} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
-import {isValidNamespace, recipientsKey, rollbackComment} from './services.js'
+import {isValidNamespace, recipientsKey, rollbackComment, spellOverride} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -171,7 +171,8 @@ export function copyToNamespace(from, keys) {
 export const undo = ({namespace, revision, actor, timestamp, comment}) => reviewBatch(namespace, {
   title: ['Undo revision ', revisionLink(namespace, revision), ' of ', mono(namespace)],
   input: {comment: 'Undo revision ' + revision},
-  notes: h('p', 'Changed by ', h('b', actor), timestamp && [' ', ago(timestamp)], comment && [': ', linkify(comment)]),
+  notes: h('p', 'Changed by ', h('b', actor), timestamp && [' ', ago(timestamp)],
+    comment && [': ', linkify(spellOverride(comment))]),
   request: {method: 'PUT', query: {undo: revision}},
 })
 

@@ -26,6 +26,7 @@ const byName = (a, b) => a.name.localeCompare(b.name, 'en', {numeric: true})
 /** Renders an instance. stage is its state in a rollout, if the leader has told it. */
 function instanceRow(ns, {name, actor, state, health, stage, since, until, revision, seen, reason}) {
   const [label, tone] = stage ? [stage, memberTones[stage]] : states[state] ?? [state]
+  if (stage === 'waiting') reason = '' // it is about another instance, and the card has it
   if (health === 'failing' && (state !== 'failed' || !reason)) reason = 'fails its probe' // rather than why it waits
   const changes = state === 'failed' && revision > 0 && seen !== revision &&
     h('p.hint', h('a', {href: viewHref('compare', `${ns}@${revision}`, ns)}, 'Changes since'))

@@ -3,38 +3,63 @@
 
 import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
 import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, toneOf} from './verdict.js'
-import {loadInstances, describeImpact, lacksRollback, restarts} from './programs.js'
+import {loadInstances, loadRollouts, describeImpact, isRolling, lacksRollback, layerOf, restarts} from './programs.js'
 import {quiet, send} from './api.js'
-import {callout} from './components.js'
+import {callout, changeLink} from './components.js'
 import {isSealed} from './services.js'
 import {count} from './format.js'
-import {h, patch} from './dom.js'
+import {h, patch, sleep} from './dom.js'
 
 export const encryptsPlaintext = ({from, to}) =>
   from && to && !isSealed(from.value) && (to.isSummary || isSealed(to.value))
 
-/** Renders what a dry run has said about a rollback by the leader. It names only the exceptions. */
-function describeForecasts(forecasts, hasOthers) {
+const isInOutage = ({failing, size}) => failing === size
+
+/**
+ * Renders the groups that are failing, and what a dry run has said about a rollback by the leader. Of
+ * the forecasts, it names only the exceptions. A skipped rollout has no rollback to describe.
+ */
+function describeGroups({groups, others}, forecasts, isSkipped) {
+  const nameOf = ({command, actor}) => groups.length > 1 ? `${command} (API key ${actor})` : command
+  const failing = groups.filter(({failing}) => failing)
+    .map(group => h('p.hint.error', describeFailing({...group, command: nameOf(group)})))
+  if (isSkipped) return failing
+
+  const down = groups.filter(isInOutage)
+  if (!down.length) {
+    return [failing, describeForecasts(forecasts, others.some(restarts) ? 'a -rolling instance' : 'it', nameOf)]
+  }
+  const rest = forecasts.filter(f => !down.some(({actor, idPrefix}) => actor === f.actor && idPrefix === f.idPrefix))
+  const isAllDown = down.length === groups.length && !others.some(restarts)
+  const pause = h('p.hint.warning', 'Unless this change repairs them, their rollout pauses',
+    isAllDown ? ', and it is not rolled back.' : '.')
+  return [failing, pause, describeForecasts(rest, 'another group', nameOf)]
+}
+
+/** subject is whose failure causes a rollback. */
+function describeForecasts(forecasts, subject, nameOf) {
   if (!forecasts.length) return null
   const unprotected = forecasts.filter(({rollsBack}) => !rollsBack)
-  if (!unprotected.length) {
-    return h('p.hint', `This change is rolled back automatically if ${hasOthers ? 'a -rolling instance' : 'it'} fails.`)
-  }
-  const nameOf = ({command, actor}) => forecasts.length > 1 ? `${command} (API key ${actor})` : command
+  if (!unprotected.length) return h('p.hint', `This change is rolled back automatically if ${subject} fails.`)
   const cases = [...Map.groupBy(unprotected, ({reason}) => reason)]
     .map(([reason, same]) => `if ${[...new Set(same.map(nameOf))].join(' or ')} fails, because ${reason}`)
   return h('p.hint.warning', `The leader will not roll this change back ${cases.join('; or ')}.`)
 }
 
-const outageWarning = () =>
-  h('p.hint.warning', 'Unless this change repairs them, its rollout pauses, and it is not rolled back.')
+/** Links to the changes of a layer that some group has not passed, if there are any. */
+function undoAdvice(ns, groups) {
+  const changes = groups.flatMap(group => layerOf(group, ns).changes ?? [])
+  const revisions = [...new Set(changes.map(({revision}) => revision))]
+  return revisions.length > 0 && h('p', 'To undo a change here, open it:',
+    revisions.map(revision => [' ', changeLink(ns, revision)]))
+}
 
 const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
 /** Creates the offer to skip the rollout. dryRun tries the write with further parameters. */
-function skipOffer(isChecked, dryRun, onChange) {
+function skipOffer(ns, isChecked, dryRun, onChange) {
   const box = h('input', {type: 'checkbox', checked: isChecked, onchange: () => Promise.all([onChange(), check()])})
   const effect = h('p.hint'), objections = h('div.stack', {role: 'status'})
   const element = h('div', {id: 'skip', hidden: true}, h('label.inline', box, 'Skip the rollout'), effect, objections)
@@ -48,7 +73,9 @@ function skipOffer(isChecked, dryRun, onChange) {
       const [usual, skipping] = await Promise.all([dryRun(), dryRun({now: true})])
       found = skipping.notes?.filter(note => !usual.notes?.includes(note)).map(note => callout('warning', note + '.'))
     } catch ({status, detail}) {
-      found = status === 409 && callout('danger', `Cannot skip the rollout: ${detail}.`) // Save reports the others
+      if (status !== 409) return // Save reports the others
+      const rollouts = await loadRollouts({namespace: ns}).catch(() => null)
+      found = callout('danger', h('p', `Cannot skip the rollout: ${detail}.`), undoAdvice(ns, rollouts?.items ?? []))
     }
     patch(objections, box.checked && found)
     element.scrollIntoView({block: 'nearest'})
@@ -56,11 +83,12 @@ function skipOffer(isChecked, dryRun, onChange) {
   check()
   return {
     element, box,
-    draw({groups, others}) {
+    draw({groups, others}, isUnknown) {
       const size = groups.reduce((total, {size}) => total + size, others.filter(restarts).length)
-      element.hidden = !groups.length && !box.checked
+      const subject = size > 0 ? `Up to ${count(size, 'instance')}` : 'Any instances'
+      element.hidden = !groups.length && !isUnknown && !box.checked
       effect.classList.toggle('warning', box.checked)
-      patch(effect, `For an outage. Up to ${count(size, 'instance')} will then restart `,
+      patch(effect, `For an outage. ${subject} will then restart `,
         size === 1 ? 'immediately' : 'together', ', and the change stays even if it fails.')
     },
   }
@@ -80,14 +108,29 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, onSk
     h('p.hint', 'Keep this tab open until the rollout is complete.'))
   const dryRun = async query =>
     (await send({...request, query: {...request.query, ...query, 'dry-run': true}}, quiet)).body
-  const skip = skipOffer(!!input.skipsRollout, dryRun, () => {
+  const skip = skipOffer(ns, !!input.skipsRollout, dryRun, () => {
     draw()
     onSkip()
   })
   delete input.skipsRollout
   const none = {items: [], groups: [], others: [], lockedOut: []}
-  const loaded = rows.length ? loadInstances(ns).catch(() => none) : Promise.resolve(none)
-  let before = none, forecasts = []
+  let before = none, forecasts = [], isUnknown = false
+
+  /** Lists the instances. If that fails, it tries again for as long as the review is open. */
+  async function load() {
+    const result = await loadInstances(ns).catch(() => null)
+    before = result ?? none
+    isUnknown = !result || result.known === false && result.items.some(isRolling)
+    draw()
+    if (isUnknown) sleep(2000).then(() => impact.isConnected && load())
+    if (before.groups.length && !isRecovery) loadForecasts()
+  }
+
+  async function loadForecasts() {
+    const response = await dryRun().catch(() => null)
+    forecasts = response?.rollouts ?? [] // without an answer, the review promises nothing
+    draw()
+  }
 
   function draw() {
     const standing = rows.length ? failuresIn(ns) : []
@@ -97,29 +140,25 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, onSk
         callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
       before.groups.filter(isOpen).map(describeOpenRollout),
     ])
-    const isOutage = before.groups.some(({failing, size}) => failing === size)
     patch(impact, h('p.hint', describeImpact(before)),
-      before.groups.filter(({failing}) => failing).map(group => h('p.hint.error', describeFailing(group))),
-      !skip.box.checked && (isOutage ? outageWarning() : describeForecasts(forecasts, before.others.some(restarts))),
+      isUnknown && h('p.hint.warning', 'Cannot tell yet how this change will reach running instances. Trying again…'),
+      describeGroups(before, forecasts, skip.box.checked),
       before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
-    skip.draw(before)
-    // While a failure stands, another one would say nothing about this change.
+    skip.draw(before, isUnknown)
+    // While a failure or an outage stands, another failure would say nothing about this change.
+    const groups = before.groups.filter(group => !isInOutage(group))
     offer.hidden = standing.length > 0 || !!isRecovery || skip.box.checked || rows.some(encryptsPlaintext) ||
-      !lacksRollback(before, ns)
+      !lacksRollback({...before, groups}, ns)
   }
-  loaded.then(async result => {
-    before = result
-    draw()
-    if (!before.groups.length || isRecovery) return
-    const response = await dryRun().catch(() => null)
-    forecasts = response?.rollouts ?? [] // without an answer, the review promises nothing
-    draw()
-  })
+  const loaded = rows.length > 0 && load()
   draw()
   if (rows.length) pollFailures()
   return {
     failures, impact: [impact, offer, skip.element], draw,
     get isSkipped() { return skip.box.checked },
-    finish: async () => ({before: await loaded, isGuarded: !offer.hidden && guard.checked}),
+    async finish() {
+      await loaded
+      return {before, isGuarded: !offer.hidden && guard.checked}
+    },
   }
 }

@@ -14,7 +14,7 @@ import {button, linkButton, copyButton, badge, callout, icon, productionBadge, r
   toast} from './components.js'
 import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
 import {isSealed, typeOf, siblingsOf, isProduction, namesNamespace, spellingID, variableName,
-  sharingRuleOf, recipientsKey} from './services.js'
+  sharingRuleOf, recipientsKey, spellOverride} from './services.js'
 import {ago, byteSize, linkify, markInvisible, mono, typeName} from './format.js'
 import {h, fill, query, renderList} from './dom.js'
 
@@ -248,7 +248,7 @@ function settingHistory(route, hrefOf) {
               {kind: 'small', 'aria-label': `Restore the value of revision ${revision}`})),
         other ? h('p.muted', newValue === null ? 'renamed to ' : 'renamed from ',
           h('a.mono', {href: hrefOf(ns, other)}, other))
-          : comment && h('p.muted', linkify(comment)),
+          : comment && h('p.muted', linkify(spellOverride(comment))),
         eventDiff(event))
     })
     const hasPastValues = pagination?.hasMore ||

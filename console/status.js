@@ -25,7 +25,8 @@ function healthOf({health, state}) {
   return health === 'ok' ? 'running' : health
 }
 
-const rolloutOf = ({state}) => ({failed: 'failed', waiting: 'in-progress'}[state] ?? 'complete')
+const rolloutOf = ({state}) =>
+  ({failed: 'failed', waiting: 'in-progress', starting: 'in-progress'}[state] ?? 'complete')
 
 /** Renders the health of groups by the leader's verdict, and of others by their reports. @param {Instances} all */
 function healthBadges({groups = [], others = [], known = true}) {
