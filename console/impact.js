@@ -50,7 +50,7 @@ function describeForecasts(forecasts, subject, nameOf) {
 function undoAdvice(ns, groups) {
   const changes = groups.flatMap(group => layerOf(group, ns).changes ?? [])
   const revisions = [...new Set(changes.map(({revision}) => revision))]
-  return revisions.length > 0 && h('p', 'To undo a change here, open it:',
+  return revisions.length > 0 && h('p', 'Undo the earlier change first, and skip that rollout too:',
     revisions.map(revision => [' ', changeLink(ns, revision)]))
 }
 
