@@ -257,14 +257,14 @@ func (c *fakeContainer) podStatus() kubeFields {
 	case c.starts == 0:
 		phase, status["state"] = "Pending", kubeFields{"waiting": kubeFields{"reason": c.waiting, "message": "private details"}}
 	case c.running:
-		status["state"] = (kubeFields{"running": kubeFields{"startedAt": nodeTime}})
+		status["state"] = kubeFields{"running": kubeFields{"startedAt": nodeTime}}
 		if c.starts > 1 {
 			status["lastState"] = exit
 		}
 	case time.Since(c.since) < 5*time.Second:
 		status["state"] = exit
 	default:
-		status["state"] = (kubeFields{"waiting": kubeFields{"reason": cmp.Or(c.waiting, "CrashLoopBackOff")}})
+		status["state"] = kubeFields{"waiting": kubeFields{"reason": cmp.Or(c.waiting, "CrashLoopBackOff")}}
 		if c.starts%2 == 0 {
 			status["lastState"] = exit
 		}
