@@ -31,6 +31,7 @@ type getCmd struct {
 	refs                    references
 	isOneKey                bool            // the arguments name one
 	hasDecrypted            bool            // the output holds a decrypted secret
+	revealed                []string        // with -expand, the keys of the secrets that it has decrypted
 	limited                 map[string]bool // with -expand, the variables that hold text from a layer under -allow
 }
 

@@ -24,11 +24,12 @@ func (c *getCmd) expandKey(ctx context.Context, ref reference, key, stored strin
 		return "", fmt.Errorf("key %s has just been deleted from %s", key, ref)
 	}
 	expanded, err := c.expandValues(onlyLayer(ref, values), map[string]string{key: stored}, true)
-	if c.hasDecrypted {
-		others := data.values()
-		delete(others, key) // the caller checks it
-		printNotes(foreignSecretNotes(ref.ns, others))
+	sources := map[string]string{}
+	for _, source := range c.revealed {
+		sources[source] = values[source].Value
 	}
+	delete(sources, key) // the caller checks it
+	printNotes(foreignSecretNotes(ref.ns, sources))
 	if v, ok := expanded[key]; ok {
 		return v.Value, nil
 	}
@@ -84,6 +85,7 @@ func (c *getCmd) expandValues(ls layers, printed map[string]string, decrypts boo
 			return typedValue{redactedValue, "string"}, nil
 		}
 		c.hasDecrypted = true
+		c.revealed = append(c.revealed, v.key)
 		v.typedValue = tryDecrypt(v.typedValue)
 		return v.typedValue, ls.keyDecryptionError(map[string]layerValue{v.key: v})
 	}

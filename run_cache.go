@@ -303,8 +303,8 @@ func (ls layers) validateEnv(env map[string]string) error {
 		size := len(name) + len(value)
 		total += size + 10 // "=", NUL and a pointer
 		if size > maxVariableSize {
-			return fmt.Errorf(`%s is too large for an environment variable (%d bytes, limit %d); write it to a file with -file KEY=PATH`,
-				ls.publicName(name), len(value), maxVariableSize)
+			return fmt.Errorf(`%s is too large for an environment variable (%d bytes with its name, limit %d); write it to a file with -file KEY=PATH`,
+				ls.publicName(name), size, maxVariableSize)
 		}
 		if strings.Contains(value, "\x00") {
 			return fmt.Errorf("%s contains a NUL byte, which is invalid in an environment variable; encode the value", ls.publicName(name))
