@@ -66,17 +66,17 @@ func TestConsoleIncident(t *testing.T) {
 	p.waitSaved()
 	waitForStarts(t, instances, "old typo old", "old typo old")
 
-	// The review shows the leader's refusal before the save, and leads to the change that is in the way.
-	pending := n.put(t, ns, "PENDING", "1").Revision
+	// The review shows the leader's refusal before the save, and leads past the changes that are in the way.
+	n.put(t, ns, "PENDING", "1")
 	n.waitForRollout(t, ns, rolloutPaused, 2)
+	n.put(t, ns, "QUEUED", "1")
 	p.visit("#/" + ns + "/LEVEL")
 	p.fill("Value", "new")
 	p.review()
 	p.click("Skip the rollout")
 	p.waitText("PENDING", "#skip .danger")
-	p.waitText(fmt.Sprint("@", pending), "#skip .danger a")
 	p.evalString(`document.querySelector('#skip .danger a').click(), ''`)
-	p.click(fmt.Sprintf("Undo revision %d of %s", pending, ns))
+	p.click("Restore all")
 	p.click("Skip the rollout")
 	p.click("Save in production")
 	p.waitSaved()
@@ -88,6 +88,15 @@ func TestConsoleIncident(t *testing.T) {
 	for _, svc := range instances {
 		svc.waitForNote("new")
 	}
+}
+
+// dropRequests makes the requests whose URL matches a pattern fail, or none if it is empty.
+func (t *tab) dropRequests(pattern string) {
+	t.evalString(`{
+		const fetch = window.realFetch ??= window.fetch, pattern = ` + jsString(pattern) + `
+		window.fetch = (url, ...rest) =>
+			pattern && RegExp(pattern).test(url) ? Promise.reject(new TypeError('offline')) : fetch(url, ...rest)
+	}; ''`)
 }
 
 // TestConsoleReviewInOutage reviews a layer that a group in an outage shares with a healthy one, over a
@@ -106,23 +115,58 @@ func TestConsoleReviewInOutage(t *testing.T) {
 	os.Remove(database)
 	p.waitText("1 failing", "#status")
 
-	p.evalString(`{
-		const fetch = window.fetch
-		window.isDropping = true
-		window.fetch = (url, ...rest) =>
-			isDropping && /common.programs/.test(url) ? Promise.reject(new TypeError('offline')) : fetch(url, ...rest)
-	}; ''`)
+	p.dropRequests("common/programs")
 	p.fill("Value", "2")
 	p.review()
 	p.waitFor(`!!document.querySelector('#impact .warning') && !$('skip').hidden`)
-	p.evalString(`isDropping = false, ''`)
-	p.waitText("Up to 2 instances", "#skip")
+	p.dropRequests("")
+	p.pollUntil(`$('skip').innerText.includes('Up to 2 instances')`)
 
 	// Only the healthy group can have the change rolled back, and it needs no tab for that.
 	p.waitText("API key down", "#impact .error")
 	p.waitText("rolled back automatically", "#impact")
 	p.waitGone("not rolled back")
 	p.waitGone("Roll back if it fails")
+}
+
+// TestConsoleReviewStaysCurrent keeps one review open while requests are dropped, an outage begins and
+// ends, and another change comes between.
+func TestConsoleReviewStaysCurrent(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop", "LEVEL", "1")
+	database := filepath.Join(t.TempDir(), "database")
+	writeFile(t, database, "")
+	startRolling(t, n.addKey(t, "shop", "app", "shop"), n, "-probe", "test -e "+database, "shop")
+	p := b.openSignedIn(n, adminKey, "#/shop/LEVEL")
+	p.allowErrors("409", "412")
+	p.waitText("1 healthy", "#status")
+	const (
+		isUnknown   = `!!document.querySelector('#impact .warning') && !document.querySelector('#impact .error')`
+		isProtected = `$('impact').innerText.includes('rolled back automatically')`
+		isRefused   = `!!document.querySelector('#skip .danger a')`
+	)
+
+	p.dropRequests("dry-run")
+	p.fill("Value", "2")
+	p.review()
+	p.waitFor(isUnknown)
+	p.dropRequests("")
+	p.pollUntil(isProtected)
+
+	os.Remove(database)
+	p.pollUntil(`!!document.querySelector('#impact .error') && !` + isProtected)
+	p.click("Skip the rollout")
+	p.dropRequests("dry-run")
+	n.put(t, "shop", "PENDING", "1")
+	p.pollUntil(isUnknown)
+	p.dropRequests("")
+	p.pollUntil(isRefused)
+
+	writeFile(t, database, "")
+	p.pollUntil(`!document.querySelector('#impact .error') && !document.querySelector('#skip .danger')`)
+	p.click("Skip the rollout")
+	p.pollUntil(isProtected)
 }
 
 // TestConsoleHealthOfOthers checks that an instance without -rolling that has rejected a change does

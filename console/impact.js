@@ -3,12 +3,12 @@
 
 import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
 import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, toneOf} from './verdict.js'
-import {loadInstances, loadRollouts, describeImpact, isRolling, lacksRollback, layerOf, restarts} from './programs.js'
+import {loadInstances, describeImpact, isRolling, lacksRollback, layerOf, restarts} from './programs.js'
 import {quiet, send} from './api.js'
-import {callout, changeLink} from './components.js'
+import {callout, revisionLink} from './components.js'
 import {isSealed} from './services.js'
 import {count} from './format.js'
-import {h, patch, sleep} from './dom.js'
+import {h, patch, coalesce} from './dom.js'
 
 export const encryptsPlaintext = ({from, to}) =>
   from && to && !isSealed(from.value) && (to.isSummary || isSealed(to.value))
@@ -31,7 +31,7 @@ function describeGroups({groups, others}, forecasts, isSkipped) {
   }
   const rest = forecasts.filter(f => !down.some(({actor, idPrefix}) => actor === f.actor && idPrefix === f.idPrefix))
   const isAllDown = down.length === groups.length && !others.some(restarts)
-  const pause = h('p.hint.warning', 'Unless this change repairs them, their rollout pauses',
+  const pause = h('p.hint.warning', 'If they take this change and still fail, their rollout pauses',
     isAllDown ? ', and it is not rolled back.' : '.')
   return [failing, pause, describeForecasts(rest, 'another group', nameOf)]
 }
@@ -46,91 +46,110 @@ function describeForecasts(forecasts, subject, nameOf) {
   return h('p.hint.warning', `The leader will not roll this change back ${cases.join('; or ')}.`)
 }
 
-/** Links to the changes of a layer that some group has not passed, if there are any. */
-function undoAdvice(ns, groups) {
-  const changes = groups.flatMap(group => layerOf(group, ns).changes ?? [])
-  const revisions = [...new Set(changes.map(({revision}) => revision))]
-  return revisions.length > 0 && h('p', 'Undo the earlier change first, and skip that rollout too:',
-    revisions.map(revision => [' ', changeLink(ns, revision)]))
+/** Links to the last revision of a layer that every group has passed, unless that is the latest. */
+function restoreAdvice(ns, groups) {
+  const behind = groups.map(group => layerOf(group, ns)).filter(({changes, goodAt}) => changes?.length && goodAt)
+  const revision = Math.min(...behind.map(({goodAt}) => goodAt))
+  return behind.length > 0 &&
+    h('p', 'First open ', revisionLink(ns, revision), ', select ', h('b', 'Restore all'), ', and skip that rollout too.')
 }
 
 const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
-/** Creates the offer to skip the rollout. dryRun tries the write with further parameters. */
-function skipOffer(ns, isChecked, dryRun, onChange) {
-  const box = h('input', {type: 'checkbox', checked: isChecked, onchange: () => Promise.all([onChange(), check()])})
+/** @typedef {{forecasts?: any[], unreached?: string[], refusal?: string}} Preview */
+
+/**
+ * Asks the leader what it would do with a write. If the rollout is skipped, that includes why it would
+ * refuse, or which groups it would not reach. It throws if there is no answer.
+ * @returns {Promise<Preview>}
+ */
+async function previewRollout(request, isSkipped) {
+  const dryRun = async now => (await send({...request, query: {...request.query, now, 'dry-run': true}}, quiet)).body
+  try {
+    const [usual, skipping] = await Promise.all([dryRun(false), isSkipped && dryRun(true)])
+    return {forecasts: usual.rollouts, unreached: skipping.notes?.filter(note => !usual.notes?.includes(note))}
+  } catch (error) {
+    if (error.status === 0 || error.status === 429 || error.status >= 500) throw error
+    return isSkipped && error.status === 409 ? {refusal: error.detail} : {} // Save reports the others
+  }
+}
+
+/** Creates the offer to skip the rollout. */
+function skipOffer(ns, checked, onchange) {
+  const box = h('input', {type: 'checkbox', checked, onchange})
   const effect = h('p.hint'), objections = h('div.stack', {role: 'status'})
   const element = h('div', {id: 'skip', hidden: true}, h('label.inline', box, 'Skip the rollout'), effect, objections)
-
-  /** Shows why the leader would refuse, or which groups it would not reach. */
-  async function check() {
-    patch(objections)
-    if (!box.checked) return
-    let found
-    try {
-      const [usual, skipping] = await Promise.all([dryRun(), dryRun({now: true})])
-      found = skipping.notes?.filter(note => !usual.notes?.includes(note)).map(note => callout('warning', note + '.'))
-    } catch ({status, detail}) {
-      if (status !== 409) return // Save reports the others
-      const rollouts = await loadRollouts({namespace: ns}).catch(() => null)
-      found = callout('danger', h('p', `Cannot skip the rollout: ${detail}.`), undoAdvice(ns, rollouts?.items ?? []))
-    }
-    patch(objections, box.checked && found)
-    element.scrollIntoView({block: 'nearest'})
-  }
-  check()
   return {
     element, box,
-    draw({groups, others}, isUnknown) {
+    /** @param {Preview} preview */
+    draw({groups, others}, {unreached, refusal}, isUnknown) {
       const size = groups.reduce((total, {size}) => total + size, others.filter(restarts).length)
       const subject = size > 0 ? `Up to ${count(size, 'instance')}` : 'Any instances'
       element.hidden = !groups.length && !isUnknown && !box.checked
       effect.classList.toggle('warning', box.checked)
       patch(effect, `For an outage. ${subject} will then restart `,
         size === 1 ? 'immediately' : 'together', ', and the change stays even if it fails.')
+
+      const hadObjections = objections.hasChildNodes()
+      patch(objections, box.checked && [
+        unreached?.map(note => callout('warning', note + '.')),
+        refusal && callout('danger', h('p', `Cannot skip the rollout: ${refusal}.`), restoreAdvice(ns, groups)),
+      ])
+      if (!hadObjections && objections.hasChildNodes()) element.scrollIntoView({block: 'nearest'})
     },
   }
 }
 
+const describeUnknown = isUnlisted => h('p.hint.warning',
+  'Cannot tell how this change will reach running instances. ',
+  isUnlisted && 'If you save now, this tab will not follow it or roll it back. ', 'Trying again…')
+
 /**
- * Creates the section. onSkip is called when isSkipped changes. finish returns what trackRollout
- * needs to know from before the save.
+ * Creates the section. onSkip is called when isSkipped changes. Call refresh after each poll, while the
+ * review is open. finish returns what trackRollout needs to know from before the save.
  * @param {import('./review.js').Plan} plan
  */
-export function rolloutSection({ns, rows = [], request, isRecovery}, input, onSkip) {
+export function rolloutSection({ns, rows = [], request, isRecovery}, input, {onSkip, isSaving}) {
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const guard = h('input', {
     type: 'checkbox', checked: input.isGuarded ?? true, onchange() { input.isGuarded = guard.checked },
   })
   const offer = h('div', {hidden: true}, h('label.inline', guard, 'Roll back if it fails'),
     h('p.hint', 'Keep this tab open until the rollout is complete.'))
-  const dryRun = async query =>
-    (await send({...request, query: {...request.query, ...query, 'dry-run': true}}, quiet)).body
-  const skip = skipOffer(ns, !!input.skipsRollout, dryRun, () => {
+  const skip = skipOffer(ns, !!input.skipsRollout, () => {
     draw()
+    askLeader()
     onSkip()
   })
   delete input.skipsRollout
   const none = {items: [], groups: [], others: [], lockedOut: []}
-  let before = none, forecasts = [], isUnknown = false
+  let before = none, isListUnknown = false
+  let preview = {}, previewed = '', isPreviewUnknown = false
 
-  /** Lists the instances. If that fails, it tries again for as long as the review is open. */
-  async function load() {
+  const listInstances = coalesce(async () => {
+    if (!rows.length) return
     const result = await loadInstances(ns).catch(() => null)
-    before = result ?? none
-    isUnknown = !result || result.known === false && result.items.some(isRolling)
+    if (isSaving() && before !== none) return // the result may be from after the save
+    before = result ?? before
+    isListUnknown = !result || result.known === false && result.items.some(isRolling)
     draw()
-    if (isUnknown) sleep(2000).then(() => impact.isConnected && load())
-    if (before.groups.length && !isRecovery) loadForecasts()
-  }
+    askLeader()
+  })
 
-  async function loadForecasts() {
-    const response = await dryRun().catch(() => null)
-    forecasts = response?.rollouts ?? [] // without an answer, the review promises nothing
+  // A dry run can be large and counts as a read, so it is repeated only if its answer may differ.
+  const askLeader = coalesce(async () => {
+    const isSkipped = skip.box.checked, isNeeded = isSkipped || before.groups.length > 0 && !isRecovery
+    const subject = JSON.stringify([isSkipped, before.groups.map(({idPrefix, layers}) => [idPrefix, layers])])
+    if (isSaving() || subject === previewed) return
+    const answer = isNeeded ? await previewRollout(request, isSkipped).catch(() => null) : {}
+    if (isSaving()) return
+    preview = answer ?? {}
+    previewed = answer ? subject : ''
+    isPreviewUnknown = !answer
     draw()
-  }
+  })
 
   function draw() {
     const standing = rows.length ? failuresIn(ns) : []
@@ -140,21 +159,26 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, onSk
         callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
       before.groups.filter(isOpen).map(describeOpenRollout),
     ])
+    const isUnknown = isListUnknown || isPreviewUnknown
+    const forecasts = isRecovery ? [] : preview.forecasts ?? []
     patch(impact, h('p.hint', describeImpact(before)),
-      isUnknown && h('p.hint.warning', 'Cannot tell yet how this change will reach running instances. Trying again…'),
-      describeGroups(before, forecasts, skip.box.checked),
+      isUnknown ? describeUnknown(before === none) : describeGroups(before, forecasts, skip.box.checked),
       before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
-    skip.draw(before, isUnknown)
+    skip.draw(before, preview, isUnknown)
     // While a failure or an outage stands, another failure would say nothing about this change.
     const groups = before.groups.filter(group => !isInOutage(group))
     offer.hidden = standing.length > 0 || !!isRecovery || skip.box.checked || rows.some(encryptsPlaintext) ||
       !lacksRollback({...before, groups}, ns)
   }
-  const loaded = rows.length > 0 && load()
+  const loaded = listInstances()
   draw()
   if (rows.length) pollFailures()
   return {
-    failures, impact: [impact, offer, skip.element], draw,
+    failures, impact: [impact, offer, skip.element],
+    refresh() {
+      draw()
+      listInstances()
+    },
     get isSkipped() { return skip.box.checked },
     async finish() {
       await loaded

@@ -59,8 +59,9 @@ function diffRows(ns, rows) {
   return rest.length ? [...shown, more] : shown
 }
 
-let updateReview = () => {}
-on('status failures', () => updateReview())
+let updateSave = () => {}, refreshRollout = () => {}
+on('status', () => updateSave())
+on('failures', () => refreshRollout())
 
 /** Shows a diff, asks for a comment and sends the request. @param {Plan} plan */
 export function review(plan) {
@@ -80,16 +81,16 @@ export function review(plan) {
   const duration = durationPicker(input.duration, remember)
   const save = submitButton(isProduction(ns) ? `${verb} in production` : verb,
     {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
-  const rollout = rolloutSection(plan, input, remember)
+  let isSaving = false
+  const rollout = rolloutSection(plan, input, {onSkip: remember, isSaving: () => isSaving})
 
   const exposed = rows.find(exposesSecret)
-  let isSaving = false
   const update = () => {
     save.disabled = isSaving || !!exposed || !!plan.refusal || state.health.status === 'not-ready'
   }
-  updateReview = () => {
-    update()
-    if (!isSaving) rollout.draw()
+  updateSave = update
+  refreshRollout = () => {
+    if (isOpen() && !isSaving) rollout.refresh()
   }
   update()
 
