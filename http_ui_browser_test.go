@@ -172,10 +172,15 @@ type tab struct {
 	unexpected []string // unexpected messages and requests; guarded by browser.mu
 }
 
-// exposeModulesJS makes the exports of state.js and dom.js available to test expressions.
+// exposeModulesJS makes the exports of state.js and dom.js available to test expressions. It also sets
+// hasShownSaved, until the next dialog opens.
 const exposeModulesJS = `try { localStorage.stays ??= 'no' } catch {} // suppress the "Stay signed in" prompt
 addEventListener('DOMContentLoaded', async () => {
 	if (!document.querySelector('script[type=module]')) return
+	const onAdded = (id, listener) => new MutationObserver(records => records.forEach(r => r.addedNodes.forEach(listener)))
+		.observe(document.getElementById(id), {childList: true})
+	onAdded('dialog', () => window.hasShownSaved = false)
+	onAdded('toast', node => window.hasShownSaved ||= node.textContent.includes('Saved'))
 	for (const module of await Promise.all([import('./console/state.js'), import('./console/dom.js')]))
 		for (const name in module) Object.defineProperty(globalThis, name, {get: () => module[name]})
 })`
@@ -541,9 +546,10 @@ func (t *tab) save() {
 	t.confirm()
 }
 
+// waitSaved waits for the toast of a save, which may be gone again if the change has already failed.
 func (t *tab) waitSaved() {
 	t.tb.Helper()
-	t.waitFor(`!$('dialog').open && $('toast').innerText.includes('Saved')`)
+	t.waitFor(`!$('dialog').open && window.hasShownSaved === true`)
 }
 
 // closeDialog presses Escape and waits for the dialog to close.
