@@ -6,6 +6,7 @@ import {changeLines, changesOf, describeFailing, describeLockOut, describeProgre
 import {loadInstances, describeImpact, isRolling, lacksRollback, layerOf, restarts} from './programs.js'
 import {quiet, send} from './api.js'
 import {callout, revisionLink} from './components.js'
+import {state} from './state.js'
 import {isSealed} from './services.js'
 import {count} from './format.js'
 import {h, patch, coalesce} from './dom.js'
@@ -50,20 +51,18 @@ function describeForecasts(forecasts, subject, nameOf) {
 function restoreAdvice(ns, groups) {
   const behind = groups.map(group => layerOf(group, ns)).filter(({changes, goodAt}) => changes?.length && goodAt)
   const revision = Math.min(...behind.map(({goodAt}) => goodAt))
-  return behind.length > 0 &&
-    h('p', 'First open ', revisionLink(ns, revision), ', select ', h('b', 'Restore all'), ', and skip that rollout too.')
+  return behind.length > 0 && h('p', 'First open ', revisionLink(ns, revision), ', select ', h('b', 'Restore all'),
+    ', and skip that rollout too.')
 }
 
 const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
-/** @typedef {{forecasts?: any[], unreached?: string[], refusal?: string}} Preview */
-
 /**
  * Asks the leader what it would do with a write. If the rollout is skipped, that includes why it would
  * refuse, or which groups it would not reach. It throws if there is no answer.
- * @returns {Promise<Preview>}
+ * @returns {Promise<{forecasts?: any[], unreached?: string[], refusal?: string}>}
  */
 async function previewRollout(request, isSkipped) {
   const dryRun = async now => (await send({...request, query: {...request.query, now, 'dry-run': true}}, quiet)).body
@@ -83,8 +82,7 @@ function skipOffer(ns, checked, onchange) {
   const element = h('div', {id: 'skip', hidden: true}, h('label.inline', box, 'Skip the rollout'), effect, objections)
   return {
     element, box,
-    /** @param {Preview} preview */
-    draw({groups, others}, {unreached, refusal}, isUnknown) {
+    draw({groups, others}, {unreached = [], refusal = ''}, isUnknown) {
       const size = groups.reduce((total, {size}) => total + size, others.filter(restarts).length)
       const subject = size > 0 ? `Up to ${count(size, 'instance')}` : 'Any instances'
       element.hidden = !groups.length && !isUnknown && !box.checked
@@ -94,7 +92,7 @@ function skipOffer(ns, checked, onchange) {
 
       const hadObjections = objections.hasChildNodes()
       patch(objections, box.checked && [
-        unreached?.map(note => callout('warning', note + '.')),
+        unreached.map(note => callout('warning', note + '.')),
         refusal && callout('danger', h('p', `Cannot skip the rollout: ${refusal}.`), restoreAdvice(ns, groups)),
       ])
       if (!hadObjections && objections.hasChildNodes()) element.scrollIntoView({block: 'nearest'})
@@ -177,7 +175,8 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, {onS
     failures, impact: [impact, offer, skip.element],
     refresh() {
       draw()
-      listInstances()
+      const hasGroups = before.groups.length > 0 || state.rollouts.items.some(group => layerOf(group, ns))
+      if (hasGroups || isListUnknown || isPreviewUnknown) listInstances() // the review tells only the health of groups
     },
     get isSkipped() { return skip.box.checked },
     async finish() {
