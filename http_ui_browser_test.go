@@ -44,6 +44,7 @@ func consoleCluster(t *testing.T) *cluster {
 	run := consoleRuns[t.Name()]
 	if consoleClusters[run] == nil {
 		consoleClusters[run] = startConsoleCluster(&suite, 3, stableLeader)
+		consoleClusters[run].nodes[0].put(t, "console-seed", "SEED", "1") // an empty cluster has another home page
 	}
 	return consoleClusters[run].forTest(t)
 }
