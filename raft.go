@@ -2,8 +2,8 @@
 // bootstrap and membership. It may use the shared files and the rest of the server, but not cli,
 // client or run.
 //
-// This file holds the Raft node: startup and shutdown, proposals, and leadership. The API relies on
-// these guarantees:
+// This file holds the Raft node: startup and shutdown, the queue of commands, and leadership. The
+// API relies on these guarantees:
 //
 //   - If propose succeeds, the change is durable on a quorum and visible to every reader of this
 //     node. After errOutcomeUnknown it may or may not be applied. After any other error it is not
@@ -50,14 +50,14 @@ type raftNode struct {
 	raft       atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
 	logs       *raftLog
 	snapshots  *snapshotStore
-	proposals  chan *proposal
+	queue      chan *queuedCommand
 	namespaces namespaceLocks // keeps a read-modify-write from starving
 
 	// leaderTerm is the term in which this node is the leader. It is set only after the node has
 	// applied everything that earlier leaders committed.
 	leaderTerm atomic.Uint64
 
-	clock      leaderClock      // timestamps proposals while this node is the leader
+	clock      leaderClock      // timestamps commands while this node is the leader
 	identity   dirIdentity      // identifies the data directory
 	programs   programRegistry  // status reports from "confman run"
 	rollouts   rolloutTable     // the groups of "confman run -rolling"; empty on a follower
@@ -77,7 +77,7 @@ type raftNode struct {
 func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
 	n := &raftNode{
 		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: leaderClock{log: logger},
-		proposals: make(chan *proposal, 4*maxBatchCommands),
+		queue: make(chan *queuedCommand, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
 	n.usage = newUsageLog()
@@ -173,7 +173,7 @@ func (n *raftNode) startRaft() error {
 		trans.campaign()
 	}
 	for _, task := range []func() error{
-		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.runProposals,
+		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.drainQueue,
 		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
 		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.snapshotOnLogGrowth,
 	} {
@@ -293,15 +293,15 @@ func (n *raftNode) role() string {
 	return "nonvoter"
 }
 
-// A proposal is a command waiting to be appended to the Raft log.
-type proposal struct {
+// A queuedCommand is a command waiting to be appended to the Raft log.
+type queuedCommand struct {
 	cmd     *command
-	encoded []byte              // cmd as JSON
-	claimed atomic.Bool         // set by collectBatch to submit it, or by propose to abandon it
-	done    chan proposalResult // buffered; receives at most one value
+	encoded []byte            // cmd as JSON
+	claimed atomic.Bool       // set by collectBatch to submit it, or by propose to abandon it
+	done    chan commitResult // buffered; receives at most one value
 }
 
-type proposalResult struct {
+type commitResult struct {
 	res *result
 	err error
 }
@@ -323,14 +323,14 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &proposal{cmd: cmd, encoded: encoded, done: make(chan proposalResult, 1)}
+	p := &queuedCommand{cmd: cmd, encoded: encoded, done: make(chan commitResult, 1)}
 	ctx, cancel := context.WithDeadline(n.ctx, deadline) // nothing drains the queue after shutdown
 	defer cancel()
 	if ctx.Err() != nil { // select would choose at random
 		return nil, errRequestExpired
 	}
 	select {
-	case n.proposals <- p:
+	case n.queue <- p:
 	case <-ctx.Done():
 		return nil, errRequestExpired
 	}
@@ -402,12 +402,12 @@ func (n *raftNode) proposeInternal(c *command) (*result, error) {
 // internalDeadline returns the deadline for an internal operation that starts now.
 func (n *raftNode) internalDeadline() time.Time { return time.Now().Add(n.cfg.requestTimeout()) }
 
-// runProposals submits queued proposals until the node stops. One entry is in flight at a time,
+// drainQueue submits queued commands until the node stops. One entry is in flight at a time,
 // while the next batch accumulates.
-func (n *raftNode) runProposals() error {
+func (n *raftNode) drainQueue() error {
 	for {
 		select {
-		case first := <-n.proposals:
+		case first := <-n.queue:
 			if batch := n.collectBatch(first); len(batch) > 0 {
 				n.submitBatch(batch)
 			}
@@ -417,15 +417,15 @@ func (n *raftNode) runProposals() error {
 	}
 }
 
-// collectBatch claims first and the proposals already queued behind it, skipping abandoned ones.
-func (n *raftNode) collectBatch(first *proposal) (batch []*proposal) {
+// collectBatch claims first and the commands already queued behind it, skipping abandoned ones.
+func (n *raftNode) collectBatch(first *queuedCommand) (batch []*queuedCommand) {
 	size := 0
-	for p := first; ; p = <-n.proposals {
+	for p := first; ; p = <-n.queue {
 		if p.claimed.CompareAndSwap(false, true) {
 			batch = append(batch, p)
 			size += len(p.encoded)
 		}
-		if len(batch) == maxBatchCommands || size >= maxBatchBytes || len(n.proposals) == 0 {
+		if len(batch) == maxBatchCommands || size >= maxBatchBytes || len(n.queue) == 0 {
 			return batch
 		}
 	}
@@ -433,7 +433,7 @@ func (n *raftNode) collectBatch(first *proposal) (batch []*proposal) {
 
 // submitBatch appends a batch to the Raft log as one entry. It returns when the outcome is known or
 // every deadline in the batch has passed.
-func (n *raftNode) submitBatch(batch []*proposal) {
+func (n *raftNode) submitBatch(batch []*queuedCommand) {
 	var cmds [][]byte
 	var latest int64
 	for _, p := range batch {
@@ -449,9 +449,9 @@ func (n *raftNode) submitBatch(batch []*proposal) {
 		results, err := awaitResults(f, len(batch))
 		for i, p := range batch {
 			if err != nil {
-				p.done <- proposalResult{err: err}
+				p.done <- commitResult{err: err}
 			} else {
-				p.done <- proposalResult{res: results[i]}
+				p.done <- commitResult{res: results[i]}
 			}
 		}
 	}()

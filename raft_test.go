@@ -1,4 +1,4 @@
-// Tests of the Raft node: proposals, leadership, the leader's clock, forwarding and the read index.
+// Tests of the Raft node: its queue, leadership, the leader's clock, forwarding and the read index.
 
 package main
 
@@ -39,9 +39,9 @@ func (f fakeFuture) Error() error { return f.err }
 
 func (f fakeFuture) Response() any { return f.response }
 
-// TestProposalOutcomes checks that a write is reported as not applied only if its entry can never
+// TestCommitOutcomes checks that a write is reported as not applied only if its entry can never
 // have reached the log.
-func TestProposalOutcomes(t *testing.T) {
+func TestCommitOutcomes(t *testing.T) {
 	t.Parallel()
 	one, two := &result{rev: 1}, &result{rev: 2}
 	for _, m := range []struct {
@@ -65,21 +65,21 @@ func TestProposalOutcomes(t *testing.T) {
 		}
 	}
 
-	// A proposal that times out in the queue is abandoned and never submitted. Once it has been
+	// A command that times out in the queue is abandoned and never submitted. Once it has been
 	// claimed, its outcome is unknown.
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	synctest.Test(t, func(t *testing.T) {
 		n.ctx, n.stop = context.WithCancel(t.Context())
-		n.proposals = make(chan *proposal, 1)
-		if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).claimed.Load() {
-			t.Errorf("unclaimed proposal: got %v, want errUnavailable", err)
+		n.queue = make(chan *queuedCommand, 1)
+		if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.queue).claimed.Load() {
+			t.Errorf("unclaimed command: got %v, want errUnavailable", err)
 		}
 		go func() {
-			(<-n.proposals).claimed.Store(true)
+			(<-n.queue).claimed.Store(true)
 			n.stop()
 		}()
 		if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errOutcomeUnknown) {
-			t.Errorf("claimed proposal: got %v, want errOutcomeUnknown", err)
+			t.Errorf("claimed command: got %v, want errOutcomeUnknown", err)
 		}
 	})
 }
@@ -228,7 +228,7 @@ func TestUnencodableCommand(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.ctx = t.Context()
-	n.proposals = make(chan *proposal, 3)
+	n.queue = make(chan *queuedCommand, 3)
 	startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "b")
 	namespaces := []string{"app", "caf\xe9", "web"}
 	results := make([]chan error, len(namespaces))
@@ -240,12 +240,12 @@ func TestUnencodableCommand(t *testing.T) {
 		}()
 	}
 	eventually(t, waitTimeout, func() error {
-		if n.raft.Load().State() != raft.Leader || len(n.proposals)+len(results[1]) < 3 {
+		if n.raft.Load().State() != raft.Leader || len(n.queue)+len(results[1]) < 3 {
 			return errors.New("no leader yet, or not all commands are queued")
 		}
 		return nil
 	})
-	n.submitBatch(n.collectBatch(<-n.proposals))
+	n.submitBatch(n.collectBatch(<-n.queue))
 	for i, want := range []error{nil, errBadRequest, nil} {
 		if err := <-results[i]; !errors.Is(err, want) {
 			t.Errorf("write to %q: got %v, want %v", namespaces[i], err, want)
@@ -437,19 +437,19 @@ func TestClockJump(t *testing.T) {
 	}
 }
 
-// TestProposalTimestamp checks that commands are timestamped by the leaderClock.
-func TestProposalTimestamp(t *testing.T) {
+// TestCommandTimestamp checks that commands are timestamped by the leaderClock.
+func TestCommandTimestamp(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	n := s.node
-	n.proposals = make(chan *proposal, 1)
+	n.queue = make(chan *queuedCommand, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
 	n.clock.adjust(stepWallClock(t, time.Now(), -ahead), uptime()) // the system clock now appears to have jumped
 
 	go n.propose(setCommand("app", "k", "v"), time.Now().Add(time.Minute))
-	p := <-n.proposals
-	p.done <- proposalResult{res: &result{}}
+	p := <-n.queue
+	p.done <- commitResult{res: &result{}}
 	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > clockJumpThreshold {
 		t.Errorf("got timestamp %v, which is off by %v", time.Unix(0, p.cmd.Time), off)
 	}

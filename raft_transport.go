@@ -252,8 +252,8 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
-		// A queued proposal will carry the commit index.
-		if err == nil && resp.Success && len(args.Entries) > 0 && len(t.node.proposals) == 0 {
+		// A queued command will carry the commit index.
+		if err == nil && resp.Success && len(args.Entries) > 0 && len(t.node.queue) == 0 {
 			notice := newCommitNotice(args) // before returning, because Raft reuses args
 			go func() {
 				// After this timeout, Raft sends the commit index itself.
@@ -297,7 +297,7 @@ func (t *guardedTransport) announceCommit(ctx context.Context, id raft.ServerID,
 	if !n.store.waitUntil(ctx, func(s *appliedState) bool { return s.index >= index }) || !n.isLeaderInTerm(notice.Term) {
 		return
 	}
-	if n.raft.Load().LastIndex() > index || len(n.proposals) > 0 {
+	if n.raft.Load().LastIndex() > index || len(n.queue) > 0 {
 		return
 	}
 	t.NetworkTransport.AppendEntries(id, to, notice, new(raft.AppendEntriesResponse)) // never retried
