@@ -93,7 +93,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	w.ifMatch = &current.version // the user has seen, and decided on, every key
 	result, err := c.submit(ctx, w)
 	if errors.Is(err, errPrecondition) {
-		return saveConflictingEdit(ns, draft, variables, after)
+		return c.saveConflictingEdit(ns, draft, variables, after)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nyour draft is in %s", err, draft)
@@ -165,7 +165,7 @@ func warnUnsavedDrafts() {
 
 // saveConflictingEdit reduces a draft to the settings that the user changed, so that they can be
 // applied without overwriting a concurrent change. The returned error explains how.
-func saveConflictingEdit(ns, name string, old map[string]string, after []byte) error {
+func (c *editCmd) saveConflictingEdit(ns, name string, old map[string]string, after []byte) error {
 	edited, err := parseEnvValues(after)
 	if err != nil {
 		return err
@@ -186,12 +186,16 @@ func saveConflictingEdit(ns, name string, old map[string]string, after []byte) e
 		return err
 	}
 
+	target := ns
+	if c.propose {
+		target += " -propose"
+	}
 	var next []string
 	if len(changed) > 0 {
-		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, ns, shellQuote(name)))
+		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, target, shellQuote(name)))
 	}
 	if deleted != nil {
-		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, shellArgs(deleted...)))
+		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, target, shellArgs(deleted...)))
 	}
 	err = fmt.Errorf("%s was modified concurrently, so nothing was saved", ns)
 	if next == nil {

@@ -36,8 +36,8 @@ func (c *readersCmd) check(args []string) error {
 
 // run lists the readers, most recent first.
 func (c *readersCmd) run(ctx context.Context, args []string) error {
-	ns := strings.Join(args, "")
-	reads, extras, err := c.listReaders(ctx, ns, c.by)
+	list := strings.Join(args, "")
+	reads, extras, err := c.listLayerReaders(ctx, list)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,8 @@ func (c *readersCmd) run(ctx context.Context, args []string) error {
 	}
 
 	heading := "PRINCIPAL\tFIRST READ\tLAST READ\tFROM"
-	if ns == "" {
+	showsNamespace := list == "" || strings.Contains(list, ",")
+	if showsNamespace {
 		heading = "NAMESPACE\t" + heading
 	}
 	hasEarlier := slices.ContainsFunc(reads, func(r readRecord) bool { return len(r.EarlierSources) > 0 })
@@ -71,7 +72,7 @@ func (c *readersCmd) run(ctx context.Context, args []string) error {
 	}
 	w := newTable(heading)
 	for _, r := range reads {
-		if ns == "" {
+		if showsNamespace {
 			fmt.Fprintf(w, "%s\t", sanitize(r.Namespace))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s", sanitize(r.Principal), formatUTCSeconds(r.FirstRead), formatUTCSeconds(r.LastRead), sanitize(r.Source))
@@ -81,6 +82,29 @@ func (c *readersCmd) run(ctx context.Context, args []string) error {
 		fmt.Fprintln(w)
 	}
 	return w.Flush()
+}
+
+// listLayerReaders lists the readers of comma-separated layers, or of any namespace if list is empty.
+func (c *readersCmd) listLayerReaders(ctx context.Context, list string) (all []readRecord, gaps responseExtras, _ error) {
+	if !strings.Contains(list, ",") {
+		return c.listReaders(ctx, list, c.by)
+	}
+	layers, err := parseLayerNames(list)
+	if err != nil {
+		return nil, gaps, err
+	}
+	for _, ns := range layers {
+		reads, more, err := c.listReaders(ctx, ns, c.by)
+		if errors.Is(err, errForbidden) {
+			return nil, gaps, fmt.Errorf("%s: %w", ns, err)
+		}
+		if err != nil {
+			return nil, gaps, err
+		}
+		all = append(all, reads...)
+		gaps.addGaps(more)
+	}
+	return all, gaps, nil
 }
 
 func formatEarlierSources(r readRecord) string {

@@ -33,7 +33,7 @@ func (c *redactCmd) run(ctx context.Context, args []string) error {
 	if err == nil && !isEncrypted(current.Value) {
 		warnf("the current value of %s is not redacted and is still readable; if it has leaked, replace or delete it, then redact again", key)
 	}
-	if preview.isEmpty() {
+	if preview.hasNoEffect() {
 		fmt.Println("nothing to redact")
 		return nil
 	}
@@ -41,6 +41,9 @@ func (c *redactCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	c.printNewNotes(preview.Notes...)
+	for _, id := range preview.Proposals {
+		warnf("this rejects proposal %d, which changes %s", id, key)
+	}
 	question := fmt.Sprintf("Permanently remove every past value of %s in %s (%s)?",
 		key, ns, countOf(preview.Events+int(preview.Remaining), "audit event"))
 	if err := c.confirmChanges(ns, question); err != nil {
@@ -70,7 +73,7 @@ func (c *redactCmd) redactAll(ctx context.Context, ns, key string) (revision uin
 			if err != nil {
 				return 0, err
 			}
-			done = rest.isEmpty()
+			done = rest.hasNoEffect()
 		}
 		if done {
 			return res.Revision, nil

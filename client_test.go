@@ -125,17 +125,8 @@ func TestNoResendAfterTimeout(t *testing.T) {
 func TestLostResponseHasETag(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "client-lost-etag"
-	proxy := newNodeProxy(t, n)
-	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet {
-			proxy.ServeHTTP(w, r)
-			return
-		}
-		proxy.ServeHTTP(httptest.NewRecorder(), r)
-		w.Header().Set("Retry-After", "1")
-		w.WriteHeader(http.StatusBadGateway)
-	})
-	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{url}, http: http.DefaultClient}
+	lossy := startLossyProxy(t, n)
+	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{lossy.url}, http: http.DefaultClient}
 	result, err := c.writeSettings(t.Context(), writeRequest{ns: ns, changes: []change{{"A", new("1"), "string"}}})
 	if current, _ := c.readForUpdate(t.Context(), ns); err != nil || !result.version.exists() || result.version.etag != current.version.etag {
 		t.Errorf("got the ETag %s (%v), want %s", result.version.etag, err, current.version.etag)

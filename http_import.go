@@ -582,11 +582,16 @@ func (v *view) importTarget(ns string, f parsedFile, prune bool) (map[string]typ
 // entriesByVariable yields the entries of ns whose keys have one of the variable names. It seeks past
 // every key prefix that cannot lead to one, so its cost does not grow with the namespace.
 func (v *view) entriesByVariable(ns string, names []string) iter.Seq[*record] {
+	return v.recordsByVariable(bucketEntries, ns, names)
+}
+
+// recordsByVariable is entriesByVariable for entries or for tombstones.
+func (v *view) recordsByVariable(bucket []byte, ns string, names []string) iter.Seq[*record] {
 	names = slices.Sorted(slices.Values(names))
 	return func(yield func(*record) bool) {
 		from := ""
 	seek:
-		for r := range v.entries(ns, "", from) {
+		for r := range v.records(bucket, ns, "", from) {
 			key := r.name()
 			name := envName(key)
 			i, found := slices.BinarySearch(names, name)

@@ -661,7 +661,7 @@ var alternateResponses = []struct {
 	{`^GET /api/v1/config/{ns}$`, "format", map[string]string{"application/json": "Anything", "text/plain": "Text"}},
 	{`^GET /api/v1/config/{ns}$`, "map", map[string]string{"application/json": "Settings"}},
 	{`^GET /api/v1/config/{ns}$`, "diff", map[string]string{"application/json": "DifferencePage", "text/plain": "Text"}},
-	{`^[^G]\w+ /api/v1/(config|batch)/`, "dry-run", map[string]string{"application/json": "DifferencePage", "text/plain": "Text"}},
+	{`^[^G]\w+ /api/v1/(config/|batch/|proposals/.*/approve)`, "dry-run", map[string]string{"application/json": "DifferencePage", "text/plain": "Text"}},
 	{`^GET /api/v1/namespaces/{ns}/keys$`, "", map[string]string{"text/plain": "Text"}},
 	{`^GET /api/v1/audit`, "", map[string]string{"text/event-stream": "Text"}},
 }
@@ -671,7 +671,7 @@ var alternateResponses = []struct {
 var extraErrorStatuses = map[string][]int{
 	"GET /api/v1/config/{ns}/{key}":     {404, 410, 412},
 	"PUT /api/v1/config/{ns}/{key}":     {409, 412, 422},
-	"DELETE /api/v1/config/{ns}/{key}":  {404, 412, 422},
+	"DELETE /api/v1/config/{ns}/{key}":  {404, 409, 412, 422},
 	"GET /api/v1/config/{ns}":           {404, 409, 410, 412},
 	"PUT /api/v1/config/{ns}":           {404, 409, 410, 412, 422},
 	"PATCH /api/v1/config/{ns}":         {404, 409, 410, 412, 422},
@@ -701,6 +701,10 @@ var extraErrorStatuses = map[string][]int{
 
 	"GET /api/v1/namespaces/{ns}/programs": {404},
 	"GET /api/v1/namespaces/{ns}/readers":  {404},
+
+	"GET /api/v1/proposals/{id}":          {404},
+	"DELETE /api/v1/proposals/{id}":       {404, 412},
+	"POST /api/v1/proposals/{id}/approve": {404, 409, 412, 422},
 }
 
 // specName returns a route's method and path as the spec writes them.
@@ -751,8 +755,8 @@ var extraHeaderRules = []struct {
 	{"Www-Authenticate", `Bearer realm="confman"`, `^401 `, true},
 	{"Location", `https?://[^/]+/.*`, `^30[37] `, true},
 	{"Retry-After", `[1-9][0-9]*`, `^(429|503|504) `, true},
-	{"Etag", `"\d+"`, `^20\d (GET|PUT) /api/v1/(config/{ns}/{key}(\?raw)?|namespaces/{ns}(/keys)?) `, true},
-	{"Vary", `Accept`, ` /api/v1/(config/{ns}|namespaces/{ns}/keys|audit|batch)`, false},
+	{"Etag", `"\d+"`, `^20[01] (GET|PUT) /api/v1/(config/{ns}/{key}(\?raw)?|namespaces/{ns}(/keys)?) `, true},
+	{"Vary", `Accept`, ` /api/v1/(config/{ns}|namespaces/{ns}/keys|audit|batch|proposals/{id}/approve)`, false},
 	{"Link", `<\?[^>]*>; rel="next"`, `^200 GET /api/\S+ text/plain$`, false},
 	{"X-Accel-Buffering", `no`, ` text/event-stream$`, true},
 	{"Content-Disposition", `attachment; filename="confman-[0-9]+[.]backup"`, ` application/octet-stream$`, true},
@@ -908,6 +912,13 @@ func (spec *apiSpec) compileOperation(name, ptr string, rt *route) (*specOperati
 		}
 	}
 
+	if rt != nil && rt.acceptsParam("propose") { // the spec omits it where it would be a second type
+		resp, err := spec.compileResponse("/components/responses/Proposed", http.StatusAccepted, name)
+		if err != nil {
+			return nil, err
+		}
+		op.responses[http.StatusAccepted] = resp
+	}
 	for _, alt := range alternateResponses {
 		if !regexp.MustCompile(alt.operations).MatchString(name) {
 			continue

@@ -924,11 +924,18 @@ func TestUpgradeDuringRollout(t *testing.T) {
 	})
 }
 
-// TestUpgradeKeepsRollout replaces the nodes of format5Release one by one while a rollout is open,
-// and then goes back during another. Old and new supervisors share the group.
+// TestUpgradeKeepsRollout replaces the nodes of a release one by one while a rollout is open, and
+// then goes back during another. Old and new supervisors share the group.
 func TestUpgradeKeepsRollout(t *testing.T) {
 	t.Parallel()
-	old := releaseBinary(t, format5Release)
+	for _, release := range []string{format5Release, latestRelease} {
+		t.Run(release, func(t *testing.T) { checkUpgradeKeepsRollout(t, release) })
+	}
+}
+
+func checkUpgradeKeepsRollout(t *testing.T, commit string) {
+	t.Parallel()
+	old := releaseBinary(t, commit)
 	c := newCluster(t, 3, stableLeader)
 	for _, n := range c.nodes {
 		n.exe = old
@@ -963,6 +970,54 @@ func TestUpgradeKeepsRollout(t *testing.T) {
 		release()
 		g.wantSettled("2")
 		g.wantExposed("sick", 1)
+	}
+}
+
+// TestApprovalsNeedUpgrade checks that approvals ask for an upgrade while any node is of latestRelease,
+// and that its server cannot return once they have been used. Its client keeps working.
+func TestApprovalsNeedUpgrade(t *testing.T) {
+	t.Parallel()
+	old := releaseBinary(t, latestRelease)
+	c := newCluster(t, 3, stableLeader)
+	for _, n := range c.nodes {
+		n.exe = old
+	}
+	c.start()
+	c.leader().put(t, "web", "A", "1")
+	for _, line := range []string{"proposals", "proposals web", "approve 1 -y", "reject 1"} {
+		newShell(t, adminKey, c.nodes[0]).wantExit(1, "", line, "upgrade")
+	}
+	for _, next := range c.nodes {
+		for _, leader := range c.nodes {
+			c.leader().moveLeader(t, leader)
+			s := newShell(t, adminKey, c.nodes[0])
+			s.wantExit(1, "", "set web A=2 -propose", "upgrade")
+			s.wantExit(1, "", "key add bo -approves web", "upgrade")
+		}
+		next.stop()
+		next.exe = ""
+		next.start()
+		c.waitReady()
+	}
+
+	s := newShell(t, adminKey, c.nodes...)
+	id := strings.Fields(s.wantExit(0, "", "set web A=2 -propose"))[1]
+	bo := c.putAPIKey("bo", `{"role":"reader","approves":["web"]}`)
+	newShell(t, bo, c.nodes...).wantExit(0, "", "approve -y "+id)
+	for _, line := range []string{"log web", "key set bo -expires 1d", "key -for web", "set web A=3", "undo -y web@1"} {
+		cmd := s.command(strings.Fields(line)...)
+		cmd.Path = old
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("old client: %s: %v: %s", line, err, out)
+		}
+	}
+	s.wantExit(0, "", "key", "approves web")
+
+	c.checkAndStop()
+	downgrade := exec.Command(old, c.nodes[0].args...)
+	downgrade.Dir = c.nodes[0].cwd
+	if out, err := downgrade.CombinedOutput(); err == nil || !strings.Contains(string(out), "newer version") {
+		t.Errorf("downgrade: got %v, %s", err, out)
 	}
 }
 
@@ -1008,6 +1063,9 @@ const format4Release = "ee482c3"
 
 // format5Release is the first release whose leader stores them.
 const format5Release = "c9cc66a"
+
+// latestRelease is the last release without approvals.
+const latestRelease = "f4ec7a0"
 
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map

@@ -45,7 +45,7 @@ func TestManualRoutes(t *testing.T) {
 	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		path := strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern)
-		access := map[role]string{public: "anyone", reader: "reader", admin: "admin"}[rt.role]
+		access := map[role]string{public: "anyone", reader: "reader", proposer: "proposer", approver: "approver", admin: "admin"}[rt.role]
 		if rt.scope == wholeStore {
 			access += " for all"
 		}

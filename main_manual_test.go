@@ -396,6 +396,34 @@ func TestManualSlack(t *testing.T) {
 	}
 }
 
+// TestManualProposalMessage checks that the guide's script posts a new proposal, and nothing else.
+func TestManualProposalMessage(t *testing.T) {
+	t.Parallel()
+	script := found(text(t, "docs/approvals.md"), "(?s)```bash\n([^`]*SLACK_URL[^`]*)```")[0]
+	messages := make(chan string, 10)
+	webhook, _ := newCountingServer(t, func(_ http.ResponseWriter, r *http.Request) {
+		var message struct{ Text string }
+		json.NewDecoder(r.Body).Decode(&message)
+		messages <- message.Text
+	})
+	n := startCluster(t, 1).nodes[0]
+	n.put(t, "web", "A", "1")
+	id := n.propose(t, adminKey, "web", `{"A":"2"}`)
+	n.request(t, "DELETE", proposalPath(id), "")
+	for _, e := range n.auditLog(t, "") {
+		cmd := exec.Command("sh", "-c", script)
+		cmd.Env = append(os.Environ(), "SLACK_URL="+webhook)
+		cmd.Stdin = strings.NewReader(e.raw)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%s: %v: %s", e.Action, err, out)
+		}
+	}
+	if len(messages) != 1 {
+		t.Fatalf("got %d messages, want 1", len(messages))
+	}
+	mustContain(t, <-messages, "ops@test", "web", "confman approve "+id)
+}
+
 // A loopProcess is a process that runs one of the manual's watch loops. It watches the key NUMBER,
 // which the test only ever increments.
 type loopProcess struct {

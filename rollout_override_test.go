@@ -430,6 +430,8 @@ func TestNowAfterLostResponse(t *testing.T) {
 			line := strings.NewReplacer("NS", ns, "REV", fmt.Sprint(revision), "FIRST", fmt.Sprint(first)).Replace(line) + " -now"
 			s.wantExit(1, "", line, "again")
 			p.wantOverridden(false)
+			id := n.propose(t, adminKey, ns, `{"B":"1"}`) // the write is then not the newest event
+			n.request(t, "DELETE", proposalPath(id), "")
 			s.wantExit(0, "", line)
 			p.wantOverridden(true)
 		})

@@ -7,6 +7,7 @@ import (
 	"archive/tar"
 	"compress/gzip"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -47,6 +48,22 @@ func TestReleasedFormat5(t *testing.T) {
 		v := n.waitForRollout(t, "web", rolloutFailed, 0)
 		if layer := v.layer("web"); v.Actor != "web" || layer.Good != 3 || layer.Failed == nil || !strings.Contains(v.Reason, "-probe failed") {
 			t.Errorf("got %+v, want the rejection and the last good settings", v)
+		}
+	})
+}
+
+// TestReleasedFormat6 opens data that has an approved, a rejected, an outdated and an open proposal, and
+// no sharing rule.
+func TestReleasedFormat6(t *testing.T) {
+	checkReleasedFormat(t, "6-single", func(t *testing.T, n *node) {
+		all := n.proposals(t)
+		if len(all) != 2 || all[0].Outdated == "" || all[1].Outdated != "" || all[1].Actor != "ana" {
+			t.Fatalf("got %+v, want an outdated and an open proposal", all)
+		}
+		mustContain(t, strings.TrimSpace(string(n.request(t, "GET", "/api/v1/keys", "").body)), `"proposes":["web"]`, `"approves":["web"]`)
+		resp := n.request(t, "POST", proposalPath(fmt.Sprint(all[1].ID))+"/approve", "")
+		if got := n.get(t, "web", "LEVEL"); got.Value != "debug" || resp.header.Get("Confman-Reverts-At") == "" {
+			t.Errorf("got %v and %+v, want a temporary change to debug", resp, got)
 		}
 	})
 }

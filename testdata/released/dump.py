@@ -62,6 +62,9 @@ def dump(client: Client, events: list[JSON]) -> JSON:
             client.get("/v1/kv/web/?keys&separator=/"),
         ],
     }
+    proposals = client.items("proposals")
+    if isinstance(proposals, list):  # a release before format 6 has no such route
+        state["proposals"] = [client.get(f"/api/v1/proposals/{p['id']}") for p in proposals]
     for key in state["keys"]:
         key.pop("lastUsed", None)
 

@@ -1,0 +1,340 @@
+// Tests of proposals with failures, restores, retention and logins. The rules are in
+// write_proposal_model_test.go and testdata/api/proposals.txt, and the CLI's in testdata/script.
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// propose opens a proposal for a patch, and returns its ID.
+func (n *node) propose(tb testing.TB, key, ns, patch string) (id string) {
+	tb.Helper()
+	resp := mustDo(tb, "PATCH", n.url+"/api/v1/config/"+ns+"?propose", key, patch)
+	var result writeResult
+	if err := json.Unmarshal(resp.body, &result); err != nil || resp.status != http.StatusAccepted {
+		tb.Fatalf("proposing %s: got %v, want 202", patch, resp)
+	}
+	return fmt.Sprint(result.Proposal)
+}
+
+// wantApproval sends an approval, and checks its status.
+func (n *node) wantApproval(tb testing.TB, key, id string, status int) {
+	tb.Helper()
+	if resp := mustDo(tb, "POST", n.url+proposalPath(id)+"/approve", key, ""); resp.status != status {
+		tb.Errorf("approving %s: got %v, want %d", id, resp, status)
+	}
+}
+
+func (n *node) proposal(tb testing.TB, id string) (p proposalInfo) {
+	tb.Helper()
+	resp := n.request(tb, "GET", proposalPath(id)+"?consistent", "")
+	if err := json.Unmarshal(resp.body, &p); err != nil || resp.status != http.StatusOK {
+		tb.Fatalf("proposal %s: got %v", id, resp)
+	}
+	return p
+}
+
+// proposals lists the open proposals, one page for each.
+func (n *node) proposals(tb testing.TB) (all []proposalInfo) {
+	tb.Helper()
+	for _, item := range n.listAll(tb, "/api/v1/proposals", url.Values{"consistent": {""}, "limit": {"1"}}) {
+		var p proposalInfo
+		if err := json.Unmarshal(item, &p); err != nil {
+			tb.Fatal(err)
+		}
+		all = append(all, p)
+	}
+	return all
+}
+
+const boKey = "cm_test_bo_Qd4hW8nZs2LxTe"
+
+// withApprover adds boKey to the configuration, as an approver of every namespace.
+var withApprover = withAPIKey(boKey, "bo", "reader", "Approves", []string{"*"})
+
+// TestApprovalSurvivesLeader kills the leader at a random moment of an approval. The proposal is then
+// either applied and closed, or neither, and a second approval leaves it applied once.
+func TestApprovalSurvivesLeader(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	c := startCluster(t, 3, fastElections, withApprover)
+	c.leader().put(t, "web", "A", "initial")
+	for round := range slowRounds(20, 100) {
+		leader, followers := c.roles()
+		survivor := followers[0]
+		value := fmt.Sprint(round)
+		start := time.Now()
+		id := survivor.propose(t, adminKey, "web", fmt.Sprintf(`{"A":%q,"B":%[1]q}`, value))
+		writeTime := time.Since(start)
+
+		conn := newRawConn(t, pickOne(r, c.nodes...))
+		conn.send("POST", proposalPath(id)+"/approve", "", "X-API-Key", boKey)
+		time.Sleep(time.Duration(r.Int64N(int64(writeTime))))
+		leader.kill()
+		first, err := conn.response()
+		wasAcknowledged := err == nil && first.status == http.StatusOK
+		c.leader()
+
+		var second *httpResponse
+		eventually(t, waitTimeout, func() error {
+			second = mustDo(t, "POST", survivor.url+proposalPath(id)+"/approve", boKey, "")
+			if second.status == http.StatusGatewayTimeout {
+				return fmt.Errorf("got %v", second)
+			}
+			return nil
+		})
+		if second.status != http.StatusNotFound && (wasAcknowledged || second.status != http.StatusOK) {
+			t.Errorf("round %d: got %v after %v", round, second, first)
+		}
+		leader.start()
+		c.waitReady()
+		c.converge()
+		var got []string
+		for _, e := range leader.auditLog(t, "web") {
+			if strings.Contains(e.raw, `"proposal":`+id+",") {
+				got = append(got, e.Action+" "+e.Key)
+			}
+		}
+		if want := []string{"proposal.open ", "config.set A", "config.set B", "proposal.close "}; !slices.Equal(got, want) {
+			t.Errorf("round %d: got the events %q, want %q", round, got, want)
+		}
+		if open := survivor.proposals(t); open != nil || survivor.get(t, "web", "B").Value != value {
+			t.Errorf("round %d: the proposal is not applied, or %+v is open", round, open)
+		}
+	}
+}
+
+// TestProposalsNeedEveryNode checks that a cluster keeps its format until it uses approvals, which
+// needs every node.
+func TestProposalsNeedEveryNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader, withApprover)
+	leader, followers := c.roles()
+	leader.put(t, "web", "A", "1")
+	followers[0].stop()
+	for _, resp := range []*httpResponse{
+		leader.request(t, "PATCH", "/api/v1/config/web?propose", `{"A":"2"}`),
+		leader.request(t, "PUT", "/api/v1/keys/ana", `{"role":"reader","proposes":["web"]}`),
+	} {
+		if resp.status != http.StatusConflict || !strings.Contains(string(resp.body), followers[0].id) {
+			t.Errorf("got %v, want a conflict that names %s", resp, followers[0].id)
+		}
+	}
+
+	followers[0].start()
+	c.waitReady()
+	id := leader.propose(t, adminKey, "web", `{"A":"2"}`)
+	followers[1].stop()
+	leader.wantApproval(t, boKey, id, http.StatusOK)
+}
+
+// TestProposalsInBackups restores a backup and a salvaged one. Open proposals can be approved, and
+// the values of a rejected one are gone.
+func TestProposalsInBackups(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	n.put(t, "web", "A", "1")
+	rejected := n.propose(t, adminKey, "web", `{"A":"rejected-value"}`)
+	n.request(t, "DELETE", proposalPath(rejected), "")
+	withoutOpen := n.backup(t, "").file
+	open := n.propose(t, adminKey, "web", `{"A":"2"}`)
+	backup := n.backup(t, "").file
+	n.stop()
+	salvaged := filepath.Join(t.TempDir(), "backup")
+	os.Remove(filepath.Join(n.data, "state.db"))
+	os.Remove(filepath.Join(n.data, "lock")) // a fork of this process could hold it
+	if err := salvage(n.data, salvaged, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, file := range []string{withoutOpen, backup, salvaged} {
+		if strings.Contains(text(t, file), "rejected-value") {
+			t.Errorf("%s holds the value of a rejected proposal", file)
+		}
+		c := newCluster(t, 1, withApprover)
+		restored := c.nodes[0]
+		code, _, log := runNode(t, c.dir, append(restored.args, "-restore", file)...)
+		if hasOpen := file != withoutOpen; code != 0 || strings.Contains(log, "confman proposals") != hasOpen {
+			t.Fatalf("-restore: got status %d and %q; want a warning about proposals: %t", code, log, hasOpen)
+		}
+		c.start()
+		if file != withoutOpen {
+			restored.wantApproval(t, adminKey, open, http.StatusForbidden)
+			restored.wantApproval(t, boKey, open, http.StatusOK)
+		}
+		restored.wantApproval(t, boKey, restored.propose(t, adminKey, "web", `{"A":"3"}`), http.StatusOK)
+	}
+}
+
+// TestProposalsOutlastRetention trims the events of two proposals, and the tombstone of one's key.
+func TestProposalsOutlastRetention(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, stableLeader, withApprover, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": 200} }).nodes[0]
+	n.patch(t, "web", `{"A":"1","B":"1"}`)
+	current := n.propose(t, adminKey, "web", `{"A":"2"}`)
+	outdated := n.propose(t, adminKey, "web", `{"B":"2"}`)
+	n.delete(t, "web", "B")
+	for round := range 2 {
+		filler := map[string]int{}
+		for i := range minTrimEvents {
+			filler[fmt.Sprint("k", i)] = round
+		}
+		body, _ := json.Marshal(filler)
+		n.patch(t, "filler", string(body))
+	}
+	eventually(t, waitTimeout, func() error {
+		if events := n.auditLog(t, "web"); len(events) > 0 {
+			return fmt.Errorf("%d events have not been trimmed", len(events))
+		}
+		return nil
+	})
+	n.wantApproval(t, boKey, outdated, http.StatusConflict)
+	n.wantApproval(t, boKey, current, http.StatusOK)
+}
+
+// TestProposalsOfLogins checks that a login inherits the grants, and that its user cannot approve their
+// own proposal under another principal.
+func TestProposalsOfLogins(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	n := f.c.nodes[0]
+	n.put(t, "web", "A", "1")
+	f.c.putAPIKey("leads", `{"role":"reader","namespaces":["web"],"approves":["web"],"issuer":"acme","claims":{"groups":"leads"}}`)
+	session := f.session(f.code("leads"))
+	byEmail := n.propose(t, session, "web", `{"A":"2"}`)
+	n.wantApproval(t, session, byEmail, http.StatusForbidden)
+	n.wantApproval(t, f.session(f.code("leads")), byEmail, http.StatusForbidden)
+
+	// This API key gives the login the principal ISSUER/SUBJECT.
+	key := f.c.putAPIKey("ana", `{"role":"admin","principal":"ANA@acme.com"}`)
+	bySubject := n.propose(t, session, "web", `{"B":"2"}`)
+	byKey := n.propose(t, key, "web", `{"C":"2"}`)
+	if got := n.proposal(t, bySubject).Actor; got != "acme/1" {
+		t.Fatalf("got the author %s, want acme/1", got)
+	}
+	for _, id := range []string{byEmail, bySubject, byKey} {
+		n.wantApproval(t, session, id, http.StatusForbidden)
+		n.wantApproval(t, key, id, http.StatusForbidden)
+	}
+	n.wantApproval(t, session, n.propose(t, adminKey, "web", `{"D":"2"}`), http.StatusOK)
+
+	newShell(t, adminKey, n).wantExit(0, "", "key rm ana@acme.com", byEmail+", "+bySubject+";")
+	n.wantApproval(t, adminKey, byEmail, http.StatusOK)
+}
+
+// TestProposalLimits checks the number of open proposals, and the size of one.
+func TestProposalLimits(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover, withLimits("MaxBodyBytes", 2*maxProposedBytes)).nodes[0]
+	n.put(t, "web", "A", "1")
+	patch := func(keys, size int) string {
+		values := map[string]string{}
+		for i := range keys {
+			values[fmt.Sprint("k", i)] = strings.Repeat("x", size)
+		}
+		body, _ := json.Marshal(values)
+		return string(body)
+	}
+	for _, body := range []string{patch(1001, 1), patch(8, 512<<10+1)} {
+		for _, query := range []string{"?propose", "?propose&dry-run"} {
+			if resp := n.request(t, "PATCH", "/api/v1/config/web"+query, body); resp.status != http.StatusRequestEntityTooLarge {
+				t.Errorf("%s with %d bytes: got %v, want 413", query, len(body), resp)
+			}
+		}
+	}
+	first := n.propose(t, adminKey, "web", patch(1000, 1))
+	n.propose(t, adminKey, "web", patch(8, 512<<10))
+	for range 18 {
+		n.propose(t, adminKey, "web", `{"A":"2"}`)
+	}
+	if resp := n.request(t, "PATCH", "/api/v1/config/web?propose", `{"A":"2"}`); resp.status != http.StatusConflict {
+		t.Errorf("proposal 21: got %v, want 409", resp)
+	}
+	n.propose(t, boKey, "web", `{"A":"2"}`)
+	n.wantApproval(t, boKey, first, http.StatusOK)
+	n.propose(t, adminKey, "web", `{"A":"2"}`)
+}
+
+// TestProposalLostResponses loses the response to each command's write. The CLI must report what
+// happened, and must not send it again.
+func TestProposalLostResponses(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	n.put(t, "web", "A", "1")
+	lossy := startLossyProxy(t, n)
+	author, bo := newShell(t, adminKey, lossy), newShell(t, boKey, lossy)
+	wantOutput := func(s *shell, line, want string, phrases ...string) {
+		t.Helper()
+		if got := s.wantExit(0, "", line, phrases...); !strings.HasSuffix(got, want+"\n") {
+			t.Errorf("%s: got %q, want %q", line, got, want)
+		}
+	}
+	wantOutput(author, "set web A=2 B=2 -propose -revert 1h", "proposal 2")
+	wantOutput(bo, "approve 2 -y", "2 changed, revision 3", "confman keep 3")
+	wantOutput(author, "undo web 3 -y -propose", "proposal 5")
+	wantOutput(bo, "reject 5", "rejected proposal 5")
+}
+
+// startLossyProxy starts a proxy that loses the response to each write, which must have succeeded.
+func startLossyProxy(t *testing.T, n *node) *node {
+	proxy := newNodeProxy(t, n)
+	address, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet || r.URL.Query().Has("dry-run") {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		recorder := httptest.NewRecorder()
+		proxy.ServeHTTP(recorder, r)
+		if recorder.Code/100 != 2 {
+			t.Errorf("%s %s: got %d %s", r.Method, r.URL, recorder.Code, recorder.Body)
+		}
+		w.Header().Set("Retry-After", "1")
+		w.WriteHeader(http.StatusBadGateway)
+	})
+	return &node{url: address}
+}
+
+// TestApprovalHasRollout checks that instances see nothing of a proposal, and that its approval is
+// tried, rolled back and overridden like any write.
+func TestApprovalHasRollout(t *testing.T) {
+	t.Parallel()
+	slowTest(t)
+	n := startCluster(t, 1, withApprover).nodes[0]
+	n.put(t, "web", "POOL", "1")
+	app := newShell(t, n.addKey(t, "web", "app", "web"), n)
+	app.startService("-rolling", "-healthy", "1s", "-probe", `[ "$POOL" -gt 0 ]`, "web", "--", "sleep", "600")
+	n.waitForRollout(t, "web", rolloutComplete, 1)
+	n.waitForWarmUp(t)
+	bo := newShell(t, boKey, n)
+
+	good := n.propose(t, adminKey, "web", `{"POOL":"2"}`)
+	if v := n.rollouts(t, adminKey, "").Items[0]; v.State != rolloutComplete || v.layer("web").Target != 1 {
+		t.Errorf("got %+v after a proposal, want the rollout of revision 1", v)
+	}
+	bo.wantExit(0, "", "approve -y -wait 1m "+good, "1 of 1 programs up to date")
+	bo.wantExit(1, "", "approve -y -wait 1m "+n.propose(t, adminKey, "web", `{"POOL":"0"}`), "rolled back in revision")
+	if got := n.get(t, "web", "POOL").Value; got != "2" {
+		t.Errorf("got POOL=%s, want the rollback to 2", got)
+	}
+	bo.wantExit(0, "", "approve -y -wait 1m -now "+n.propose(t, adminKey, "web", `{"POOL":"-1"}`), "1 of 1 programs up to date")
+	bo.wantExit(0, "", "log web POOL", "2 → -1  "+overrideComment)
+
+	// The approval cannot be repeated, so a lost response needs other advice than for "set -now".
+	id := n.propose(t, adminKey, "web", `{"POOL":"3"}`)
+	newShell(t, boKey, startLossyProxy(t, n)).wantExit(1, "", "approve -y -now "+id, "is stored", "an admin")
+	if open := n.proposals(t); open != nil || n.get(t, "web", "POOL").Value != "3" {
+		t.Errorf("the proposal is not applied, or %+v is open", open)
+	}
+}
