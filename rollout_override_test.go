@@ -38,7 +38,8 @@ func (p *playedInstance) wantOverridden(want bool) {
 	p.tb.Helper()
 	p.until(func(groupView) bool { return true })
 	last := len(p.in.Layers) - 1
-	isGood := p.record.Good[last] == p.node.lastEvent(p.tb, p.in.Layers[last]).Revision
+	latest := parseNamespaceVersion(p.node.request(p.tb, "GET", namespacePath(p.in.Layers[last]), "").header)
+	isGood := p.record.Good[last] == latest.lastChange()
 	if isGood != want || (p.record.Override != 0) != want {
 		p.tb.Errorf("got %+v, want an override: %t", p.record, want)
 	}
