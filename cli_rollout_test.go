@@ -6,6 +6,7 @@ package main
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -196,4 +197,25 @@ func TestWaitCountsUnaffected(t *testing.T) {
 		t.Errorf("got %q, want the count on standard error", stdout)
 	}
 	s.mustRun("set", "unaffected-base", "OTHER=1", "-wait", "2m")
+}
+
+// TestWaitNamesEarlierChange checks that a change which fails together with an earlier one is not blamed
+// alone, also after the leader has rolled both back.
+func TestWaitNamesEarlierChange(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for _, role := range []string{"reader", "app"} {
+		ns := "earlier-" + role
+		n.put(t, ns, "A", "1")
+		p := playInstance(t, n, n.addKey(t, ns, role, ns), ns)
+		earlier := n.put(t, ns, "A", "bad").Revision
+		own := release{ns: ns, revision: n.put(t, ns, "B", "1").Revision}
+		p.reject(p.latest())
+		if role == "app" {
+			p.latest()
+			n.waitForRollout(t, ns, rolloutInProgress, 1)
+		}
+		verdicts := n.rollouts(t, adminKey, fmt.Sprintf("namespace=%s&revision=%d", ns, own.revision))
+		mustContain(t, own.judge(nil, nil, verdicts, true).failure(), fmt.Sprintf("%s@%d", ns, earlier))
+	}
 }

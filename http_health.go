@@ -16,7 +16,6 @@ import (
 	"os"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -157,10 +156,10 @@ func (s *server) serveMetrics(c *request) error {
 	}
 
 	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
-	for _, state := range []rolloutState{rolloutPaused, rolloutFailed} {
-		groups := slices.DeleteFunc(slices.Clone(n.troubledRollouts()), func(v rolloutVerdict) bool { return v.State != state })
-		gauge(`rollouts{state="`+string(state)+`"}`, float64(len(groups)))
-	}
+	paused, failed, down := countTroubles(n.troubledRollouts())
+	gauge(`rollouts{state="paused"}`, float64(paused))
+	gauge(`rollouts{state="failed"}`, float64(failed))
+	gauge(`rollouts{state="down"}`, float64(down))
 	gauge("failed_programs", float64(n.programs.countFailed()))
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))

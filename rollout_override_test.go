@@ -606,4 +606,9 @@ func TestNowWithAllow(t *testing.T) {
 	n.waitForRollout(t, ns, rolloutComplete, 2)
 	newShell(t, adminKey, n).wantExit(1, "", "set "+ns+" LEVEL=bad -now -wait 3m", "-allow")
 	waitForStarts(t, group, "1", "1 bad 1")
+
+	extras := n.writeNow(t, ns, `PATCH /api/v1/config/NS {"LEVEL":"2"}`, http.StatusOK)
+	if !slices.ContainsFunc(extras.Coded, func(note codedNote) bool { return note.Code == codeMayRollBack }) {
+		t.Errorf("got %+v, want a note that the change can be rolled back", extras)
+	}
 }

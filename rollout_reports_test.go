@@ -523,3 +523,29 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 		}
 	})
 }
+
+// TestExitWithdrawsReport checks that the last report of an instance ends its listing, even if an earlier
+// one arrives after it.
+func TestExitWithdrawsReport(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "exit-withdraws"
+	n.put(t, ns, "LEVEL", "1")
+	for _, step := range []struct {
+		fields string
+		want   int
+	}{{"", 1}, {`,"exited":true`, 0}, {"", 0}} {
+		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", `{"id":"a","state":"running","name":"node@web1"`+step.fields+`}`)
+		if got := n.listPrograms(t, ns); len(got) != step.want {
+			t.Errorf("after %q: got %+v, want %d", step.fields, got, step.want)
+		}
+	}
+
+	// After quick writes, a supervisor pauses between two polls, so its exit ends none.
+	svc := newShell(t, adminKey, n).startService("-healthy", "0s", ns, "--", "sh", "-c", noteScript)
+	n.waitForState(t, ns, stateRunning)
+	n.put(t, ns, "LEVEL", "2")
+	n.put(t, ns, "LEVEL", "3")
+	svc.waitForNote("3")
+	svc.stop(7)
+	newShell(t, adminKey, n).wantExit(0, "", "set "+ns+" LEVEL=4 -wait 2m -rollback")
+}

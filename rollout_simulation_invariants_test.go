@@ -11,7 +11,8 @@
 //   - A bad value is rolled back wherever the rules allow. Otherwise it is reported, also if no
 //     instance survives it.
 //
-// rollout_simulation_override_test.go has those of -now.
+// rollout_simulation_override_test.go has those of -now, and rollout_simulation_outage_test.go those
+// of a group that keeps crashing.
 
 package main
 

@@ -4,6 +4,8 @@ package main
 
 import (
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -14,9 +16,10 @@ func TestLastGood(t *testing.T) {
 	n := sharedNode(t)
 	base := "job-base"
 	ns := "job-own"
+	extra := "job-extra"
 	n.put(t, base, "LEVEL", "1")
 	n.put(t, ns, "OTHER", "1")
-	layers, key := base+","+ns, n.addKey(t, ns, "reader", base, ns)
+	layers, key := base+","+ns, n.addKey(t, ns, "reader", base, ns, extra)
 	admin, job := newShell(t, adminKey, n), newShell(t, key, n)
 	want := func(s *shell, output string, phrases ...string) {
 		t.Helper()
@@ -26,7 +29,7 @@ func TestLastGood(t *testing.T) {
 		}
 	}
 	job.mustFail(2, "-once", "run", "-rolling", "-last-good", layers, "--", "true")
-	want(job, "1 1")
+	want(job, "1 1", "no effect")
 
 	svc := startRolling(t, key, n, layers)
 	n.waitForRollout(t, base, rolloutComplete, 1)
@@ -36,6 +39,12 @@ func TestLastGood(t *testing.T) {
 	want(job, "1 1", fmt.Sprintf("%s@%d", base, bad))
 	want(admin, "bad 1", "no effect")
 	job.wantExit(0, "", "run -once "+layers+" -- printenv LEVEL", "bad")
+
+	// A job with a further layer gets that one as stored.
+	n.put(t, extra, "OTHER", "extra")
+	if got := job.wantExit(0, "", "run -once -last-good "+layers+","+extra+" -- printenv LEVEL OTHER"); got != "1\nextra\n" {
+		t.Errorf("the job with a further layer got %q", got)
+	}
 
 	// An override of one layer reaches the job, and the rejected layer does not.
 	admin.wantExit(0, "", "set "+ns+" OTHER=2 -now")
@@ -51,45 +60,65 @@ func TestLastGood(t *testing.T) {
 		}
 		return nil
 	})
-	want(job, "3 2")
+	want(job, "3 2", "no effect")
 
 	// Once an instance has started with that change, it is on trial.
 	startRolling(t, key, n, "-healthy", "1h", layers).waitForNote("3")
 	want(job, "2 2")
 }
 
-// TestLastGoodOfSeveralGroups checks that a job waits for the slowest group, and follows one without
-// instances only in the change that it died of.
+// TestLastGoodOfSeveralGroups checks which groups decide for a job with the layers common and jobs,
+// which are stored at the revisions 5 and 6.
 func TestLastGoodOfSeveralGroups(t *testing.T) {
 	t.Parallel()
-	refs := references{{ns: "web"}}
-	group := func(size int, state rolloutState, good uint64, failed ...rolloutChange) rolloutVerdict {
-		return rolloutVerdict{
-			Command: "node", IDPrefix: rollingIDPrefix + groupPrefix("node", refs), Size: size, State: state,
-			Layers: []layerVerdict{{Namespace: "web", Good: good, GoodAt: good, Failed: failed}},
+	refs, stored := references{{ns: "common"}, {ns: "jobs"}}, revisions{5, 6}
+	// group returns one that has passed the given revisions, with words such as "common:3".
+	group := func(size int, state rolloutState, passed string, failed ...rolloutChange) rolloutVerdict {
+		g := rolloutVerdict{Command: "node", Size: size, State: state}
+		var layers references
+		for word := range strings.FieldsSeq(passed) {
+			ns, number, _ := strings.Cut(word, ":")
+			good, _ := strconv.ParseUint(number, 10, 64)
+			layers = append(layers, reference{ns: ns})
+			g.Layers = append(g.Layers, layerVerdict{Namespace: ns, Good: good, GoodAt: good, Failed: failed})
 		}
+		g.IDPrefix = rollingIDPrefix + groupPrefix("node", layers)
+		return g
 	}
+	running := func(passed string) rolloutVerdict { return group(2, rolloutInProgress, passed) }
+	down := group(0, rolloutPaused, "common:3", rolloutChange{Revision: 5})
+	down.Cause = causeDown
+	type groups = []rolloutVerdict
 	for name, test := range map[string]struct {
-		group rolloutVerdict
-		want  uint64 // 0 if it has no say
+		items, empty groups
+		want         revisions // nil if no group applies
 	}{
-		"rolling out":     {group(2, rolloutInProgress, 3), 3},
-		"nothing passed":  {group(2, rolloutInProgress, 0), 0},
-		"died of it":      {group(0, rolloutFailed, 3, rolloutChange{Revision: 5}), 3},
-		"died of another": {group(0, rolloutFailed, 3, rolloutChange{Revision: 4}), 0},
+		"the same layers":           {items: groups{running("common:3 jobs:4")}, want: revisions{3, 4}},
+		"the slowest of them":       {items: groups{running("common:3 jobs:6"), running("common:3 jobs:4")}, want: revisions{3, 4}},
+		"they override the others":  {items: groups{running("common:1 web:2"), running("common:3 jobs:4")}, want: revisions{3, 4}},
+		"a layer that no group has": {items: groups{running("common:3 web:2")}, want: revisions{3, 6}},
+		"the oldest of each layer":  {items: groups{running("common:3"), running("common:1 web:2"), running("jobs:4")}, want: revisions{1, 4}},
+		"no common layer":           {items: groups{running("web:2")}},
+		"nothing passed":            {items: groups{running("common:0 jobs:0")}},
+		"died of it":                {items: groups{group(0, rolloutFailed, "common:3", rolloutChange{Revision: 5})}, want: revisions{3, 6}},
+		"died of another":           {items: groups{group(0, rolloutFailed, "common:3", rolloutChange{Revision: 4})}},
+		"stopped":                   {empty: groups{group(0, rolloutComplete, "common:3")}, want: revisions{3, 6}},
+		"crashing":                  {items: groups{down}, empty: groups{down}, want: revisions{3, 6}},
+		"given up":                  {items: groups{down}},
 	} {
-		if got, ok := test.group.goodFor(refs, revisions{5}); ok != (test.want != 0) || ok && got.revisions[0] != test.want {
-			t.Errorf("%s: got %+v, %t; want %d", name, got, ok, test.want)
+		var got revisions
+		if judges := (rolloutList{Items: test.items, Empty: test.empty}).judgesOfJobs(refs, stored); len(judges) > 0 {
+			got = oldestGoodOf(judges, refs, stored).revisions
 		}
-	}
-	if _, ok := group(2, rolloutComplete, 3).goodFor(references{{ns: "common"}, {ns: "web"}}, revisions{1, 5}); ok {
-		t.Error("a group with other layers has a say")
+		if !slices.Equal(got, test.want) {
+			t.Errorf("%s: got %v, want %v", name, got, test.want)
+		}
 	}
 
-	older := goodPoint{revisions{1, 3}, 3}
-	newer := goodPoint{revisions{1, 5}, 5}
-	deleted := goodPoint{revisions{1, 0}, 7}
-	if !older.isOlderThan(newer) || newer.isOlderThan(older) || deleted.isOlderThan(newer) {
+	older := goodPoint{revisions{1, 3}, revisions{3, 3}}
+	newer := goodPoint{revisions{1, 5}, revisions{5, 5}}
+	deleted := goodPoint{revisions{1, 0}, revisions{7, 7}}
+	if older.compare(newer) >= 0 || newer.compare(older) <= 0 || deleted.compare(newer) <= 0 {
 		t.Error("the points are not ordered by age")
 	}
 }

@@ -114,12 +114,19 @@ groups:
           summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
       - alert: ConfmanRolloutStopped
-        expr: sum by (job) (max by (job, state) (confman_rollouts)) > 0
+        expr: sum by (job) (max by (job, state) (confman_rollouts{state!="down"})) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} rollouts of {{ $labels.job }} are paused or have failed."
           description: "The stored settings have not reached every instance. confman status names the change and the reason."
+      - alert: ConfmanServiceDown
+        expr: max by (job) (confman_rollouts{state="down"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} services that use {{ $labels.job }} are down."
+          description: "Their instances keep crashing, or none passes its probe. confman status names them."
       - alert: ConfmanInstancesFail
         expr: sum by (job) (confman_failed_programs) > 0
         for: 5m

@@ -64,6 +64,22 @@ tests:
               summary: "The certificate of node1 expires in 13d 0h 0m 0s."
               description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
 
+  # A single crash needs nobody. An outage does, and is not a stopped rollout.
+  - interval: 15s
+    input_series:
+      - series: 'confman_rollouts{job="confman", instance="node1", state="down"}'
+        values: 0 1 0x6 1x20
+    alert_rule_test:
+      - {alertname: ConfmanServiceDown, eval_time: 90s}
+      - {alertname: ConfmanRolloutStopped, eval_time: 5m}
+      - alertname: ConfmanServiceDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: confman, severity: critical}
+            exp_annotations:
+              summary: "1 services that use confman are down."
+              description: "Their instances keep crashing, or none passes its probe. confman status names them."
+
   # A rollout that is rolled back within seconds needs nobody. One that stays stopped does, even if a
   # crash loop keeps changing its state.
   - interval: 15s
