@@ -322,6 +322,9 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 			return err
 		}
 	}
+	if strings.Contains(pattern, ",") {
+		c.warnMissingLayers(ctx, splitPatterns(pattern))
+	}
 	book, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
@@ -431,4 +434,17 @@ func (c *cli) checkNamespaceExists(ctx context.Context, pattern string) error {
 		}
 	}
 	return nil
+}
+
+// warnMissingLayers warns about the names in a list that checkLayers refuses. They are no error, because a
+// list of patterns need not match anything.
+func (c *shareCmd) warnMissingLayers(ctx context.Context, list patterns) {
+	for _, ns := range list {
+		if !validNamespace(ns) {
+			continue
+		}
+		if err := c.checkLayers(ctx, []string{ns}, existsNow); err != nil {
+			warnf("%v", err)
+		}
+	}
 }

@@ -20,6 +20,7 @@ var outageTests = []decisionTest{
 		r.check(r.cause == causeDown && !r.isDormant(), "the cause down")
 		r.join("c")
 		r.want("settled paused: excused")
+		r.check(r.find(isFailing) == nil, "no failing probe yet")
 		r.setHealth("c", healthFailing)
 		r.check(!r.IsDown && r.isInOutage(), "an outage of the probes")
 		r.pass("c")

@@ -331,10 +331,28 @@ func TestApprovalHasRollout(t *testing.T) {
 	bo.wantExit(0, "", "approve -y -wait 1m -now "+n.propose(t, adminKey, "web", `{"POOL":"-1"}`), "1 of 1 programs up to date")
 	bo.wantExit(0, "", "log web POOL", "2 → -1  "+overrideComment)
 
+	// A group without the role app leaves the undo to people, and it needs an approval too.
+	n.put(t, "api", "POOL", "1")
+	reads := newShell(t, n.addKey(t, "api", "reader", "api"), n)
+	reads.startService("-rolling", "-healthy", "1s", "-probe", `[ "$POOL" -gt 0 ]`, "api", "--", "sleep", "600")
+	n.waitForRollout(t, "api", rolloutComplete, 1)
+	bo.wantExit(1, "", "approve -y -wait 1m "+n.propose(t, adminKey, "api", `{"POOL":"0"}`), "confman undo api", "-propose")
+
 	// The approval cannot be repeated, so a lost response needs other advice than for "set -now".
 	id := n.propose(t, adminKey, "web", `{"POOL":"3"}`)
 	newShell(t, boKey, startLossyProxy(t, n)).wantExit(1, "", "approve -y -now "+id, "is stored", "an admin")
 	if open := n.proposals(t); open != nil || n.get(t, "web", "POOL").Value != "3" {
 		t.Errorf("the proposal is not applied, or %+v is open", open)
 	}
+}
+
+// TestApprovalShowsLostEncryption checks that -show does not make plaintext look like a new secret.
+func TestApprovalShowsLostEncryption(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	bo := newShell(t, boKey, n)
+	n.put(t, "web", recipientsKey, bo.newAgeKey("bo"))
+	author := newShell(t, adminKey, n)
+	author.wantExit(0, "old", "set web -secret TOKEN")
+	bo.wantExit(0, "", "approve -y -show "+n.propose(t, adminKey, "web", `{"TOKEN":"new"}`), "- TOKEN=old", "TOKEN becomes plaintext")
 }
