@@ -1,5 +1,5 @@
 // This file tells an outage from a service that was stopped on purpose. A group is down from the
-// crash of its last instance until one has a verdict or ends without a failure, or the leader forgets
+// crash of its last instance until one has a lasting verdict or ends without a failure, or the leader forgets
 // the group. A down group is listed, and raises an alert.
 //
 // For crashMemory after each crash, the leader also expects another start. The group then holds -wait,
@@ -17,35 +17,74 @@ type outageRecord struct {
 	IsDown       bool   `json:"down,omitzero"`
 	IsRestarting bool   `json:"restarting,omitzero"` // the last crash is within crashMemory
 	Crashed      string `json:"crashed,omitzero"`    // the name of that instance
+
+	// Proof is for how many milliseconds a verdict must last to end the outage. It is 0 unless instances
+	// keep crashing after their verdict, as when they take long to give up on a database.
+	Proof int64 `json:"proof,omitzero"`
 }
 
-// noteOutage takes in the check-in of a member that update has just seen.
-func (g *rolloutGroup) noteOutage(m *groupMember, hasFailed bool, now time.Time) {
+// noteOutage takes in a check-in that update has just seen.
+func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 	switch {
-	case m.exit == exitCrashed && hasFailed:
-		if g.find(isUp) == nil {
-			g.outageRecord = outageRecord{IsDown: true, IsRestarting: true, Crashed: m.name}
-			g.crashedAt = now
+	case in.Exit == exitCrashed && in.Failed == nil: // an older supervisor does not tell how
+	case in.Exit == exitCrashed && *in.Failed:
+		g.noteCrash(m, now)
+	case in.Exit != "":
+		g.outageRecord = outageRecord{}
+	case in.Health != healthTrying:
+		m.judgedFor = max(in.Uptime-in.Since, 1)
+		if m.judgedFor > g.Proof {
+			m.hasStarted = true
+			g.outageRecord = outageRecord{}
 		}
-	case m.exit != "":
-		g.outageRecord = outageRecord{}
-	case m.Health != healthTrying:
-		m.hasStarted = true
-		g.outageRecord = outageRecord{}
+	}
+}
+
+// noteCrash makes the group down if no other member is up. A group that has never passed anything must
+// crash twice, because once is often a mistyped command.
+func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
+	if g.find(isUp) != nil {
+		return
+	}
+	isLoop := now.Sub(g.crashedAt) <= crashMemory
+	g.crashedAt = now
+	if !isLoop && !g.IsDown && g.basis().Good == nil {
+		return
+	}
+	g.IsDown = true
+	g.IsRestarting = true
+	g.Crashed = m.name
+	if isLoop && m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2 {
+		g.Proof = max(g.Proof, m.judgedFor*3/2+2*checkInInterval.Milliseconds())
 	}
 }
 
 // isUp reports whether a member has had a verdict, and is at most restarting with other settings.
 func isUp(m *groupMember) bool { return m.exit == "" && m.hasStarted }
 
-// expireCrash ends crashMemory. A new leader counts it from its own start.
+// inheritedCrash returns when a new leader takes the last crash to have been: at its own start, or never.
+func (r outageRecord) inheritedCrash(now time.Time) time.Time {
+	if r.IsRestarting {
+		return now
+	}
+	return time.Time{}
+}
+
+// expireCrash ends crashMemory.
 func (g *rolloutGroup) expireCrash(now time.Time) {
 	if now.Sub(g.crashedAt) > crashMemory {
 		g.IsRestarting = false
+		g.Proof = 0
 	}
 }
 
 // isInOutage reports whether the group is down, or has failing probes and no healthy member.
 func (g *rolloutGroup) isInOutage() bool {
-	return g.IsDown || g.find(isFailing) != nil && g.find(isHealthy) == nil
+	return g.IsDown || g.find(isOutOfService) != nil && g.find(isHealthy) == nil
+}
+
+// isOutOfService reports whether a member is failing, or was until its turn.
+func isOutOfService(m *groupMember) bool {
+	isRetrying := m.Health == healthTrying && m.OnTrial && m.WasFailing
+	return (isFailing(m) || isRetrying) && !m.Serving
 }

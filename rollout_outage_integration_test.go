@@ -51,7 +51,7 @@ func TestCrashLoop(t *testing.T) {
 		svc.waitForExit(3)
 	}
 	c.leader().wantRolloutMetrics(t, 0, 1)
-	admin.wantExit(0, "", "status", "key rm shop")
+	admin.wantExit(0, "", "status", "(API key shop)")
 
 	admin.wantExit(1, "", "set common LEVEL=wrong -wait 2s")
 	crashAgain()

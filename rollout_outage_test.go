@@ -42,6 +42,54 @@ var outageTests = []decisionTest{
 		r.leave("d", exitStopped)
 		r.want("settled complete:")
 	}},
+	{"the exit of an older supervisor neither begins nor ends an outage", "a", func(r *rig) {
+		crash := func(m *rigMember, _ int64) {
+			m.isSilent = true
+			m.Exit = exitCrashed
+			r.send(m.ID)
+		}
+		r.play("a", crash)
+		r.check(!r.IsDown, "no outage")
+		r.leave("b", exitFailed)
+		r.play("c", crash)
+		r.check(r.IsDown, "an outage")
+	}},
+	{"a group that has passed nothing is down only in a loop", "", func(r *rig) {
+		r.leave("a", exitFailed)
+		r.run(crashMemory)
+		r.leave("b", exitFailed)
+		r.check(!r.IsDown, "no outage")
+		r.leave("c", exitFailed)
+		r.check(r.IsDown, "an outage")
+	}},
+	{"instances that keep crashing after their verdict must outlive that", "a", func(r *rig) {
+		r.leave("a", exitFailed)
+		for i, name := range []string{"b", "c", "d"} {
+			r.pass(name)
+			r.run(20 * time.Second)
+			r.check(r.IsDown == (i > 0), "an outage once a second one has crashed")
+			r.leave(name, exitFailed)
+			r.changeLeader()
+		}
+		r.pass("e")
+		r.run(40 * time.Second)
+		r.want("settled complete: passed")
+	}},
+	{"an instance that was failing before its turn is not lost when it crashes", "a", func(r *rig) {
+		r.ail("a")
+		r.change()
+		r.take("a")
+		r.leave("a", exitFailed)
+		r.check(r.Losses == 0 && r.cause == causeDown, "no loss")
+	}},
+	{"an outage lasts while a failing instance tries a change", "a", func(r *rig) {
+		r.ail("a")
+		r.change()
+		r.take("a")
+		r.check(r.isInOutage(), "an outage")
+		r.play("a", func(m *rigMember, _ int64) { m.Serving = true })
+		r.check(!r.isInOutage(), "none for an object with a ready pod")
+	}},
 	{"an outage outlasts a leader, and ends after an hour of silence", "a", func(r *rig) {
 		r.leave("a", exitFailed)
 		r.changeLeader()
@@ -69,7 +117,9 @@ var outageTests = []decisionTest{
 		r.override(reachNow, 0, 2, r.store, r.now)
 		r.leave("b", exitFailed)
 		r.check(r.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
-		r.check(r.delivery(0, 2).Outcome != changePassed, "no delivery")
+		r.check(r.delivery(0, 2).Outcome == changePending, "-wait held")
+		r.pass("c")
+		r.check(r.delivery(0, 2).Outcome == changePassed, "a delivery")
 	}},
 	{"an override is not blamed once an instance has stayed up with it", "a", func(r *rig) {
 		r.write(storeFacts{})
@@ -121,8 +171,7 @@ func (p *playedInstance) exit(exit exitState) {
 		p.tb.Fatal(err)
 	}
 	p.in.ID += "a"
-	p.in.Exit = ""
-	p.in.Failed = false
+	p.in.setExit("")
 	p.in.instanceStatus = instanceStatus{Running: p.record.Good, Health: healthTrying}
 }
 
@@ -159,8 +208,9 @@ func TestOutageIsReported(t *testing.T) {
 
 	p.exit(exitFailed)
 	n.wantRolloutMetrics(t, 0, 1)
-	s.wantExit(0, "", "status", "node@web1", "key rm shop")
+	s.wantExit(0, "", "status", "node@web1")
 	s.wantExit(1, "", "set shop A=2 -wait 1s -rollback", "node@web1")
+	s.wantExit(1, "", "set shop A=2 -now -wait 1s", "node@web1")
 	if got := n.get(t, "shop", "A").Value; got != "2" {
 		t.Errorf("A = %s; the outage has caused a rollback", got)
 	}
@@ -180,7 +230,9 @@ func TestFailedExitIsReported(t *testing.T) {
 	for code, isDown := range map[int]bool{0: false, 3: true} {
 		ns := fmt.Sprint("exits-with-", code)
 		n.put(t, ns, "A", "1")
-		newShell(t, adminKey, n).run("", "run", "-rolling", ns, "--", "sh", "-c", fmt.Sprint("exit ", code))
+		for range 2 {
+			newShell(t, adminKey, n).run("", "run", "-rolling", ns, "--", "sh", "-c", fmt.Sprint("exit ", code))
+		}
 		eventually(t, waitTimeout, func() error {
 			items := n.rollouts(t, adminKey, "namespace="+ns).Items
 			if isDown != (len(items) == 1 && items[0].Cause == causeDown) || !isDown && len(items) > 0 {

@@ -29,7 +29,7 @@ func (s *simulation) noteEnd(in *simInstance, exit exitState, isHeard bool) {
 		g.silentUntil = s.now + memberTimeout + time.Second
 	case exit != exitFailed:
 		g.isCrashing = false
-	case !slices.ContainsFunc(g.live(), hasStayedUp) && s.now > g.silentUntil:
+	case !slices.ContainsFunc(g.live(), hasStayedUp) && s.now > g.silentUntil && len(g.passed) > 0:
 		g.isCrashing = true
 		g.crashedAt = s.now
 	}
