@@ -179,8 +179,10 @@ func (p runningProgram) application() string {
 }
 
 // isSyncedObject reports whether "confman sync" sent the report. "confman run" sends a base name.
-func (p runningProgram) isSyncedObject() bool {
-	return strings.HasPrefix(p.Name, kubeSecret+"/") || strings.HasPrefix(p.Name, kubeConfigMap+"/")
+func (p runningProgram) isSyncedObject() bool { return isObjectName(p.Name) }
+
+func isObjectName(name string) bool {
+	return strings.HasPrefix(name, kubeSecret+"/") || strings.HasPrefix(name, kubeConfigMap+"/")
 }
 
 func (r programReport) describeState() string {

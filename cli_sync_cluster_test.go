@@ -27,10 +27,11 @@ type fakeKubernetes struct {
 	objects    map[string]kubeFields // by "secrets/web"
 	revision   int
 	writes     []string          // the objects that requests have changed
-	faults     map[string]int    // the status of requests such as "PATCH secrets/web"
+	faults     map[string]int    // the status of requests such as "PATCH secrets/web" or "DELETE pods/*"
 	tokens     []string          // of the requests
 	retryAfter string            // sent with faults
 	admit      func(path string) // if set, runs after each write, as a mutating webhook
+	remove     func(path string) // handles a DELETE
 }
 
 func newFakeKubernetes() *fakeKubernetes {
@@ -52,7 +53,8 @@ func (k *fakeKubernetes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var body kubeFields
 	json.NewDecoder(r.Body).Decode(&body)
 	metadata, _ := body["metadata"].(kubeFields)
-	fault := k.faults[r.Method+" "+path]
+	collection, _, _ := strings.Cut(path, "/")
+	fault := cmp.Or(k.faults[r.Method+" "+path], k.faults[r.Method+" "+collection+"/*"])
 	if r.Method == "POST" {
 		path += "/" + metadata["name"].(string)
 	}
@@ -67,6 +69,9 @@ func (k *fakeKubernetes) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case old == nil && r.Method != "POST":
 		http.NotFound(w, r)
 	case r.Method == "GET":
+		json.NewEncoder(w).Encode(old)
+	case r.Method == "DELETE":
+		k.remove(path)
 		json.NewEncoder(w).Encode(old)
 	case old != nil && metadata["resourceVersion"] != old["metadata"].(kubeFields)["resourceVersion"]:
 		w.WriteHeader(http.StatusConflict)
@@ -203,6 +208,9 @@ func (c *fakeContainer) step(spec podSpec, read func(kubeName) kubeData, outage 
 	}
 }
 
+// sicken makes the container unready until the next step, unless it has the kill switch SWITCH=on.
+func (c *fakeContainer) sicken() { c.ready = c.ready && c.env["SWITCH"] == "on" }
+
 // readPodObjects returns what the first container gets from Secrets and ConfigMaps, or why it waits.
 func readPodObjects(spec podSpec, read func(kubeName) kubeData) (env kubeData, waiting string) {
 	env = kubeData{}
@@ -284,7 +292,10 @@ type fakeCluster struct {
 	created  int                      // pods
 	linger   time.Duration            // how long a deleted pod keeps running
 	capacity int                      // if set, how many pods of a workload's template can be scheduled
-	outage   bool
+	outage   bool                     // every start ends in a crash
+	isSick   bool                     // see fakeContainer.sicken
+
+	evictions int // by requests
 }
 
 type fakePod struct {
@@ -310,7 +321,12 @@ type fakeTemplate struct {
 }
 
 func newFakeCluster() *fakeCluster {
-	return &fakeCluster{api: newFakeKubernetes(), decoded: map[string]*fakeWorkload{}, linger: 2 * time.Second}
+	c := &fakeCluster{api: newFakeKubernetes(), decoded: map[string]*fakeWorkload{}, linger: 2 * time.Second}
+	c.api.remove = func(path string) {
+		c.evictions++
+		c.remove(c.pods[slices.IndexFunc(c.pods, func(p *fakePod) bool { return "pods/"+p.name == path })])
+	}
+	return c
 }
 
 // podsOf returns the pods of a workload that have not been deleted.
@@ -354,6 +370,9 @@ func (c *fakeCluster) tick() {
 		scheduled[group]++
 		if c.capacity == 0 || p.container.starts > 0 || scheduled[group] <= c.capacity {
 			p.container.step(p.template.Spec, c.api.data, c.outage)
+			if c.isSick {
+				p.container.sicken()
+			}
 			c.api.merge("pods/"+p.name, kubeFields{"status": p.container.podStatus()})
 		}
 		return false

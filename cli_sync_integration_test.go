@@ -94,21 +94,22 @@ type kubeScene struct {
 	api    kubeClient // the admin's
 	pod    *shell     // what sync runs in
 	sync   *service
+	isSick atomic.Bool // see fakeContainer.sicken
 
 	mu         sync.Mutex                // protects containers
 	containers map[string]*fakeContainer // by the UID of the pod
 }
 
-func (k *kubeCluster) newScene(t *testing.T, n *node) *kubeScene {
-	s := &kubeScene{shell: newShell(t, adminKey, n), t: t, ns: "t" + strings.ToLower(rand.Text()[:8]), node: n, api: k.admin, containers: map[string]*fakeContainer{}}
+func (k *kubeCluster) newScene(t *testing.T, nodes ...*node) *kubeScene {
+	s := &kubeScene{shell: newShell(t, adminKey, nodes...), t: t, ns: "t" + strings.ToLower(rand.Text()[:8]), node: nodes[0], api: k.admin, containers: map[string]*fakeContainer{}}
 	s.api.namespace = s.ns
 	s.send("POST", "/api/v1/namespaces", "metadata: {name: %s}", s.ns)
 	t.Cleanup(func() { s.api.do(context.Background(), "", "DELETE", "/api/v1/namespaces/"+s.ns, nil, &struct{}{}) })
 	kubectl(t, "-n", s.ns, "apply", "--validate=strict", "-f", "deploy/sync.yaml")
-	s.grant()
+	s.grant("reader")
 
 	// The pod has the variables of the manifest, and no home directory.
-	s.pod = newShell(t, "", n)
+	s.pod = newShell(t, "", nodes...)
 	s.pod.env = append(s.pod.env, "HOME=", "XDG_CONFIG_HOME=", "XDG_CACHE_HOME=")
 	credentials := filepath.Join(s.pod.dir, "confman-")
 	for _, m := range regexp.MustCompile(`\{name: (\w+), value: /var/run/confman/(.*?)\}`).FindAllStringSubmatch(text(t, "deploy/sync.yaml"), -1) {
@@ -127,9 +128,9 @@ func (k *kubeCluster) newScene(t *testing.T, n *node) *kubeScene {
 	return s
 }
 
-// grant lets the service account read the scene's namespaces.
-func (s *kubeScene) grant() {
-	body := fmt.Sprintf(`{"role": "reader", "issuer": "eu", "claims": {"sub": "system:serviceaccount:%s:confman-sync"}}`, s.ns)
+// grant gives the service account a role in the scene's namespaces.
+func (s *kubeScene) grant(role string) {
+	body := fmt.Sprintf(`{"role": %q, "namespaces": ["%s*"], "issuer": "eu", "claims": {"sub": "system:serviceaccount:%[2]s:confman-sync"}}`, role, s.ns)
 	if resp := s.node.request(s.t, "PUT", "/api/v1/keys/"+s.ns, body); resp.status >= 300 {
 		s.t.Fatal(resp)
 	}
@@ -221,6 +222,9 @@ func (s *kubeScene) playKubelet(api *kubeClient) {
 				patch(name, kubeFields{"metadata": kubeFields{"finalizers": []string{"example.com/linger"}}})
 			}
 			s.containers[uid].step(p.Spec, read, false)
+			if s.isSick.Load() {
+				s.containers[uid].sicken()
+			}
 			status := s.containers[uid].podStatus()
 			s.mu.Unlock()
 			if fmt.Sprint(status) != reported[uid] && patch(name+"/status", kubeFields{"metadata": kubeFields{"uid": uid}, "status": status}) {
@@ -396,7 +400,7 @@ func TestKubernetesSync(t *testing.T) {
 
 		"first change fails": func(s *kubeScene) {
 			s.start("secret/web NS")
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			s.add(kubeDeployment, "web", "replicas: 2", webSecret)
 			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
 			pods := s.wantPods(2, one)
@@ -443,7 +447,7 @@ func TestKubernetesSync(t *testing.T) {
 
 		"replace and undo": func(s *kubeScene) {
 			s.start("secret/web NS")
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			s.add(kubeDeployment, "web", "replicas: 3", webSecret)
 			kubectl(s.t, "-n", s.ns, "rollout", "status", "deployment/web", "--timeout", "2m")
 			s.mustRun("set", s.ns, "A=2")
@@ -504,7 +508,7 @@ func TestKubernetesSync(t *testing.T) {
 		"no pod tries the change": func(s *kubeScene) {
 			s.start("secret/web NS", "secret/db NS", "secret/bare NS")
 			for _, name := range []string{"web", "db", "bare"} {
-				s.waitState("secret/"+name, "running")
+				s.waitState("secret/"+name, "next-start")
 			}
 			s.add(kubeDeployment, "web", "replicas: 0", webSecret)
 			s.add(kubeStatefulSet, "db", "replicas: 1, updateStrategy: {rollingUpdate: {partition: 1}}", `envFrom: [{secretRef: {name: db}}]`)
@@ -602,11 +606,11 @@ func TestKubernetesSync(t *testing.T) {
 				"configmap/binary -file keystore_BASE64=keystore -file A=a NS-base,NS",
 				"secret/missing -file B=b NS", "secret/empty -allow NS=B NS")
 			for object, state := range map[string]string{
-				"secret/tls": "running", "secret/web": "running", "configmap/binary": "running",
+				"secret/tls": "next-start", "secret/web": "next-start", "configmap/binary": "next-start",
 				"configmap/secrets": "failed: .*ConfigMap", "secret/missing": "failed: .*needs B", "secret/empty": "failed: .*no settings",
 			} {
 				s.waitState(object, state)
-				if s.object(object).exists() != (state == "running") {
+				if s.object(object).exists() != (state == "next-start") {
 					s.t.Errorf("%s is %s, and exists = %v", object, state, s.object(object).exists())
 				}
 			}
@@ -624,14 +628,14 @@ func TestKubernetesSync(t *testing.T) {
 				}
 			}
 			wantUnwritten("secret/tls", "its private key", func() { s.okWithStderr("", text(s.t, otherKey), "set", s.ns, "-secret", "key") })
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			wantUnwritten("secret/web", "DB_HOST", func() { s.node.patch(s.t, s.ns, `{"db/host": "1", "db.host": "2"}`) })
 			wantUnwritten("secret/web", "decrypt", func() {
 				s.pod.replaceFile("confman-age.key", text(s.t, s.otherAgeKey()))
 				s.node.delete(s.t, s.ns, "db.host")
 			})
 			s.pod.replaceFile("confman-age.key", text(s.t, filepath.Join(s.dir, "age.key")))
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			wantUnwritten("secret/web", "another layer", func() { s.okWithStderr("", "", "rm", s.ns+"-base", "-y") })
 		},
 
@@ -677,15 +681,15 @@ func TestKubernetesSync(t *testing.T) {
 			s.waitState("secret/frozen", "failed: .* 422"+seeLog)
 			s.waitState("configmap/quota", "failed: .* 403"+seeLog)
 			s.sync.waitForLog("immutable")
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			s.send("DELETE", "resourcequota/none", "")
-			s.waitState("configmap/quota", "running")
+			s.waitState("configmap/quota", "next-start")
 
 			kubectl(s.t, "-n", s.ns, "delete", "rolebinding", "confman-sync")
 			s.mustRun("set", s.ns, "A=2")
 			s.waitState("secret/web", "failed: .* 403"+seeLog)
 			kubectl(s.t, "-n", s.ns, "apply", "-f", "deploy/sync.yaml")
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			s.waitData("secret/web", two)
 		},
 
@@ -710,21 +714,21 @@ func TestKubernetesSync(t *testing.T) {
 			defer close(release)
 			s.pod.useKubernetes(proxy.Listener.Addr().String(), proxy.Certificate(), s.ns, s.token())
 			s.start("secret/web NS")
-			s.waitState("secret/web", "running")
-			s.change(0, upToDate, "set A=2 -rollback")
+			s.waitState("secret/web", "next-start")
+			s.change(0, unchecked, "set A=2 -rollback")
 			s.waitData("secret/web", two)
 			s.sync.waitForLog("(?s)429.*503.*Timeout")
 		},
 
 		"rotated tokens": func(s *kubeScene) {
 			s.start("secret/web NS")
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 			s.pod.replaceFile("token", s.token("https://elsewhere.example.com"))
 			s.mustRun("set", s.ns, "A=2")
 			s.sync.waitForLog("401")
 			s.waitState("secret/web", "starting")
 			s.pod.replaceFile("token", s.token())
-			s.waitState("secret/web", "running")
+			s.waitState("secret/web", "next-start")
 
 			s.pod.replaceFile("confman-token", s.token("https://elsewhere.example.com"))
 			s.sync.waitForLog("audience") // at the next long poll
@@ -771,14 +775,15 @@ func TestKubernetesSync(t *testing.T) {
 			s.deploy(kubeDeployment, "replicas: 2")
 			restart("A=2")
 			s.waitState("secret/web", "running")
-			pods := s.wantPods(2, two)
+			s.wantPods(2, two)
 
 			// A rejected change is tried again.
 			s.change(1, crashed, "set A=crash")
-			s.sync.waitForLog("(?s)restoring.*is up to date")
+			s.sync.waitForLog("(?s)restoring.*restarting") // its rollout has yet to end
 			restart()
 			s.sync.waitForLog("(?s)restoring.*is up to date")
 			s.waitData("secret/web", two)
+			pods := s.wantPods(2, two)
 
 			// In mid-rollout, only a rollback restores the previous data.
 			s.mustRun("set", s.ns, "A=hang")

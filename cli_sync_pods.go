@@ -298,20 +298,24 @@ func (s *syncer) isOverdue(p *syncedPod) bool {
 // failure describes how a container has failed for good, or returns "". One that has never started
 // has not failed, because it waits for a node, an image or a volume.
 func (c *syncedContainer) failure(deadline time.Duration) string {
-	const maxCrashes = 3 // a kubelet restarts a container immediately, then after 10 s, then after 20 s
-	crashes := c.run.number - c.ignored
-	if c.State.Running != nil {
-		crashes--
-	}
 	switch {
 	case c.unready.IsZero():
 		return ""
-	case crashes >= maxCrashes && c.exit != nil:
+	case c.keepsCrashing() && c.exit != nil:
 		return c.exit.Error()
-	case crashes >= maxCrashes:
+	case c.keepsCrashing():
 		return fmt.Sprintf("not ready after %d restarts", c.RestartCount)
 	case time.Since(c.unready) >= deadline:
 		return fmt.Sprintf("not ready after %v", deadline)
 	}
 	return ""
+}
+
+func (c *syncedContainer) keepsCrashing() bool {
+	const maxCrashes = 3 // a kubelet restarts a container immediately, then after 10 s, then after 20 s
+	crashes := c.run.number - c.ignored
+	if c.State.Running != nil {
+		crashes--
+	}
+	return !c.unready.IsZero() && crashes >= maxCrashes
 }

@@ -196,7 +196,11 @@ func (w *syncWorld) deploy(paths ...string) {
 		w.addWorkload(path)
 	}
 	w.settle()
-	w.wantState("running")
+	if paths == nil {
+		w.wantState("next-start")
+	} else {
+		w.wantState("running")
+	}
 }
 
 // settle lets a change by someone else take effect, and forgets the writes so far.
@@ -296,7 +300,7 @@ func TestSyncData(t *testing.T) {
 		t.Run(tc.arg, func(t *testing.T) {
 			syncTest(t, tc.arg, func(w *syncWorld) {
 				w.set(tc.settings...)
-				w.wantState("running")
+				w.wantState("next-start")
 				w.wantData(tc.want)
 				if got := w.field("secrets/web", "type"); got != tc.typ {
 					t.Errorf("got the type %q, want %q", got, tc.typ)
@@ -1194,7 +1198,7 @@ func TestSyncQuietPeriod(t *testing.T) {
 		w.deploy()
 		w.watcher, w.sync.objects = &layerWatcher{changes: make(chan layerChange)}, nil
 		go w.sync.follow(w.t.Context())
-		go w.sync.forward(w.t.Context(), w.syncedObject)
+		go w.sync.forwardChanges(w.t.Context(), w.syncedObject)
 		wait := func(d time.Duration) { time.Sleep(d); synctest.Wait() }
 		wait(time.Second)
 		for i := range 15 { // longer than the idle poll
@@ -1342,7 +1346,7 @@ func TestSyncCommand(t *testing.T) {
 	}
 	s.useKubernetes(server.Listener.Addr().String(), server.Certificate(), "shop", token(1))
 	svc := s.startSync("secret/typo sync-comand", "configmap/web sync-command", "secret/web sync-command")
-	s.waitForPrograms("sync-command", `(?s)configmap/web@shop +\S+ +failed: .*ConfigMap.*secret/web@shop +\S+ +running`)
+	s.waitForPrograms("sync-command", `(?s)configmap/web@shop +\S+ +failed: .*ConfigMap.*secret/web@shop +\S+ +next-start`)
 	svc.waitForLog("secret/typo: .*not found")
 	ids := func() []string {
 		return found(s.mustRun("programs", "sync-command", "-json"), `"id":"(\w+)","name":"secret/web@`)
@@ -1355,15 +1359,13 @@ func TestSyncCommand(t *testing.T) {
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=", "CONFMAN_AGE_KEY="+text(t, filepath.Join(s.dir, "age.key")))
 	svc = s.startSync("secret/web sync-command")
 	svc.waitForLog("updated")
-	s.waitForPrograms("sync-command", `\A.*\nsecret/web@shop +\S+ +running.*\n\z`)
+	s.waitForPrograms("sync-command", `\A.*\nsecret/web@shop +\S+ +next-start.*\n\z`)
 	if after := ids(); len(after) != 1 || !slices.Equal(before, after) {
 		t.Errorf("got the IDs %q, then %q", before, after)
 	}
 	rotated := token(2)
 	s.replaceFile("token", rotated)
-	if out := s.mustRun("set", "sync-command", "A=2", "-wait", "1m"); !strings.Contains(out, "1 of 1") {
-		t.Errorf("set -wait: got %q", out)
-	}
+	s.wantExit(0, "", "set sync-command A=2 -wait 1m", "nothing checked the change in secret/web@shop")
 	svc.stopSync()
 
 	api.mu.Lock()
@@ -1450,4 +1452,19 @@ func TestKubernetesCertificate(t *testing.T) {
 			t.Errorf("after init -kubernetes %s: %v", tc.flags, err)
 		}
 	}
+}
+
+// TestSyncRestartAfterRestore checks that a new process, which tries a rejected change again, can restore
+// the data even if the rollout of the last restore has not ended.
+func TestSyncRestartAfterRestore(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.deploy(webPath)
+		w.set("A=crash")
+		w.wantOutcome(webCrashed)
+		w.run(3 * time.Second)
+		w.restart()
+		w.run(5 * time.Minute)
+		w.wantData(kubeData{"A": "1"})
+	})
 }

@@ -649,7 +649,7 @@ func TestKubernetesRecipes(t *testing.T) {
 	t.Parallel()
 	page, manifest := text(t, "docs/kubernetes.md")+text(t, "docs/reference/sync.md"), text(t, "deploy/sync.yaml")
 	var lines [][]string
-	for _, list := range append(found(page+manifest, `args:\n((?: +- .*\n)+)`), found(page, `command: \[confman, (.*\])`)...) {
+	for _, list := range append(found(page+manifest, `(?:args|value):\n((?: +- .*\n)+)`), found(page, `(?:command: \[confman, |value: \[)(.*\])`)...) {
 		var line []string
 		if !strings.HasPrefix(list, " ") {
 			list = "[" + list
@@ -662,13 +662,13 @@ func TestKubernetesRecipes(t *testing.T) {
 		if _, err := cmd.parseArgs(act, line[1:]); err != nil {
 			t.Errorf("confman %q: %v", line, err)
 		}
-		if slices.Contains(line, "--") && !slices.Contains(line, "-rolling") {
-			t.Errorf("confman %q restarts all replicas together", line)
+		if !slices.Contains(line, "-rolling") {
+			t.Errorf("confman %q lacks -rolling", line)
 		}
 		lines = append(lines, line)
 	}
-	if len(lines) != 4 {
-		t.Errorf("got the commands %q, want two of sync and two of run", lines)
+	if len(lines) != 5 {
+		t.Errorf("got the commands %q, want three of sync and two of run", lines)
 	}
 	if !strings.Contains(manifest, "command: [/usr/local/bin/confman]") {
 		t.Error("deploy/sync.yaml keeps the image's entry point, which starts a server")

@@ -1,0 +1,477 @@
+// Tests of "confman sync -rolling" in the simulated cluster, with the leader's real decisions. The store
+// and the network are models.
+
+package main
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A groupWorld is a syncWorld whose only object has the layers common and shop, and checks in with a leader.
+type groupWorld struct {
+	*syncWorld
+	leader rolloutGroup
+	since  time.Time // of the leader
+	roles  []role
+
+	versions  map[uint64]map[string]string // of a layer, by its revision
+	stored    revisions
+	rollbacks int
+
+	reader *grantReader // of the current process; nil while there is none
+}
+
+const commonLayer, shopLayer = 0, 1
+
+// groupTest runs test once some workloads have passed A=1 in shop and C=1 in common.
+func groupTest(t *testing.T, paths []string, test func(w *groupWorld)) {
+	syncTest(t, "secret/web common,shop", func(inner *syncWorld) {
+		w := &groupWorld{syncWorld: inner, roles: []role{app, app}, versions: map[uint64]map[string]string{}, stored: revisions{0, 0}}
+		w.leader = newRolloutGroup(groupRecord{}, time.Now())
+		w.write(commonLayer, "C", "1")
+		w.write(shopLayer, "A", "1")
+		for _, path := range paths {
+			w.addWorkload(path)
+			w.put(path, "spec: {replicas: 4}")
+		}
+		w.startProcess()
+		w.waitFor(rolloutComplete)
+		test(w)
+	})
+}
+
+// write changes one key, and returns the revision.
+func (w *groupWorld) write(layer int, key, value string) uint64 {
+	values := map[string]string{}
+	maps.Copy(values, w.versions[w.stored[layer]])
+	values[key] = value
+	return w.replaceLayer(layer, values)
+}
+
+func (w *groupWorld) replaceLayer(layer int, values map[string]string) uint64 {
+	w.revision++
+	w.versions[uint64(w.revision)] = values
+	w.stored = w.stored.with(layer, uint64(w.revision))
+	w.sync.log.printf("(revision %d is %v)", w.revision, values)
+	return uint64(w.revision)
+}
+
+// writeNow writes to shop with -now, and returns what -wait concludes.
+func (w *groupWorld) writeNow(key, value string) *deliveryVerdict {
+	w.t.Helper()
+	revision := w.override(key, value)
+	w.await("a delivery", func() bool {
+		d := w.leader.delivery(shopLayer, revision)
+		return d != nil && d.Outcome != changePending
+	})
+	return w.leader.delivery(shopLayer, revision)
+}
+
+func (w *groupWorld) override(key, value string) (revision uint64) {
+	if w.versions[w.stored[shopLayer]][key] != value {
+		w.write(shopLayer, key, value)
+	}
+	w.revision++
+	w.leader.override(reachNow, shopLayer, uint64(w.revision), w.facts(), time.Now())
+	return w.stored[shopLayer]
+}
+
+func (w *groupWorld) dataOf(label revisions) kubeData {
+	data := kubeData{}
+	for _, revision := range label {
+		maps.Copy(data, w.versions[revision])
+	}
+	return data
+}
+
+func (w *groupWorld) layersOf(label revisions) labelledLayers {
+	ls := labelledLayers{label: label}
+	for i, revision := range label {
+		l := layer{Entries: map[string]typedValue{}, ETag: fmt.Sprintf(`"%d"`, revision)}
+		for key, value := range w.versions[revision] {
+			l.Entries[key] = typedValue{value, "string"}
+		}
+		ls.layers = append(ls.layers, (&apiClient{}).prepareLayer(w.refs[i], l).decrypt())
+	}
+	return ls
+}
+
+func (w *groupWorld) facts() storeFacts {
+	g := &w.leader
+	facts := storeFacts{revision: uint64(w.revision), latest: w.stored}
+	rewrites := func(label revisions) bool {
+		return containsAny(changedNames(w.dataOf(g.Good), w.dataOf(label)), changedNames(w.dataOf(label), w.dataOf(w.stored)))
+	}
+	if g.isOpen() && g.Good != nil && !w.stored.is(g.Target) {
+		facts.undoes = maps.Equal(w.dataOf(g.Good), w.dataOf(w.stored))
+		facts.corrects = rewrites(g.Target)
+		facts.amends = g.Culprit != nil && rewrites(g.Culprit)
+	}
+	return facts
+}
+
+// startProcess starts sync. An earlier process is gone without a word, as after kill -9.
+func (w *groupWorld) startProcess() {
+	time.Sleep(time.Millisecond) // see isReplacement
+	w.restart()
+	o := w.syncedObject
+	o.latest = w.layersOf(w.stored).layers
+	o.watcher = newLayerWatcher(&apiClient{}, o.refs, "secret/web", "shop", nil)
+	w.reader = newGrantReader(o, "shop")
+	record := w.leader.view(time.Now())
+	if record.Good != nil && o.startWithGood(w.layersOf(record.Good), record) {
+		w.reader.override = record.Override
+	}
+	w.sync.publish(o, false)
+}
+
+func (w *groupWorld) changeLeader() {
+	w.leader = newRolloutGroup(w.leader.groupRecord, time.Now())
+	w.since = time.Now()
+}
+
+// checkIn plays one check-in and the response.
+func (w *groupWorld) checkIn() {
+	link := w.reader.link
+	link.next.instanceStatus = link.status
+	link.next.Seq++
+	link.next.Uptime = time.Since(link.started).Milliseconds()
+	response := w.leader.checkIn(link.next, w.roles, uint64(w.revision), time.Now())
+	if response.Rebuilding {
+		return
+	}
+	grant := objectGrant{object: w.syncedObject, latest: w.stored}
+	grant.leaderResponse = leaderResponse{checkInResponse: response, turnAt: link.next.TurnAt}
+	switch record := response.Record; {
+	case record.Override != 0 && record.Override != w.reader.override:
+		w.reader.override = record.Override
+		grant.isOverride = true
+		grant.settings = w.layersOf(record.Good)
+	case response.Turn:
+		grant.settings = w.layersOf(record.Target)
+	}
+	w.sync.take(grant)
+}
+
+// step lets a second go by.
+func (w *groupWorld) step() {
+	w.tick()
+	if w.reader != nil {
+		if w.isPending() || !time.Now().Before(w.nextPass) {
+			w.pass()
+			w.sync.publish(w.syncedObject, false)
+		}
+		w.checkIn()
+	}
+	g := &w.leader
+	g.decide(w.facts(), w.since, time.Now())
+	g.stored = new(g.transition())
+	if g.IsDown {
+		w.t.Fatal("the object is down")
+	}
+	if g.needsRollback() {
+		w.rollbacks++
+		for layer, revision := range g.Good {
+			if !maps.Equal(w.versions[revision], w.versions[w.stored[layer]]) {
+				w.replaceLayer(layer, w.versions[revision])
+			}
+		}
+		g.endRollback(g.Failure.Rejected, w.stored, "", true)
+	}
+}
+
+func (w *groupWorld) spend(d time.Duration) {
+	for range d / time.Second {
+		w.step()
+	}
+}
+
+func (w *groupWorld) await(what string, holds func() bool) {
+	w.t.Helper()
+	for deadline := time.Now().Add(15 * time.Minute); !holds(); w.step() {
+		if time.Now().After(deadline) {
+			w.t.Fatalf("never got %s; the rollout is %s (%s), the object has %+v, and the pods have %q",
+				what, w.leader.state, w.leader.reason, w.member.status, w.values(""))
+		}
+	}
+}
+
+func (w *groupWorld) waitFor(state rolloutState) {
+	w.t.Helper()
+	w.await(string(state), func() bool { return w.leader.state == state && w.leader.Target.is(w.stored) })
+}
+
+// wantEverywhere checks that the object and every container of a workload have some data.
+func (w *groupWorld) wantEverywhere(want kubeData) {
+	w.t.Helper()
+	w.wantData(want)
+	for _, p := range w.pods {
+		if p.deleted.IsZero() && p.container.starts > 0 && !maps.Equal(p.container.env, want) {
+			w.t.Fatalf("%s has %q, want %q", p.name, p.container.env, want)
+		}
+	}
+}
+
+// beginOutage makes every pod unready, unless it has started with SWITCH=on.
+func (w *groupWorld) beginOutage() {
+	w.t.Helper()
+	w.isSick = true
+	w.await("an outage", w.leader.isInOutage)
+}
+
+// TestSyncRollingRollsBack checks that a rejected value does not take later changes with it, whenever sync
+// or the leader fails.
+func TestSyncRollingRollsBack(t *testing.T) {
+	t.Parallel()
+	faults := map[string]func(*groupWorld){"sync": (*groupWorld).startProcess, "leader": (*groupWorld).changeLeader}
+	for _, path := range []string{webPath, dbPath} {
+		for _, value := range []string{"crash", "hang"} {
+			if path == dbPath && value == "hang" { // see TestSyncStuckStatefulSet
+				continue
+			}
+			for name, fault := range faults {
+				t.Run(strings.Join([]string{path, value, name}, " "), func(t *testing.T) {
+					for delay := time.Duration(0); delay < 40*time.Second; delay += time.Duration(30/slowRounds(15, 30)) * time.Second {
+						groupTest(t, []string{path}, func(w *groupWorld) {
+							w.write(shopLayer, "A", value)
+							w.spend(delay)
+							fault(w)
+							w.await("a rollback", func() bool { return w.rollbacks > 0 })
+							w.write(shopLayer, "FLAG", "on")
+							w.waitFor(rolloutComplete)
+							w.wantEverywhere(kubeData{"A": "1", "C": "1", "FLAG": "on"})
+							if w.rollbacks != 1 || w.evictions > 0 {
+								t.Errorf("got %d rollbacks and %d evictions after a fault at %v", w.rollbacks, w.evictions, delay)
+							}
+						})
+					}
+				})
+			}
+		}
+	}
+}
+
+// TestSyncRollingRefusal checks that a change which is never written is rolled back too.
+func TestSyncRollingRefusal(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.put(webPath, `spec: {template: {spec: {containers: [{name: app, image: app, env: [{name: A, valueFrom: {secretKeyRef: {name: web, key: A}}}]}]}}}`)
+		w.spend(time.Minute)
+		defer w.keepsPods(webPath)()
+		for i, values := range []map[string]string{{"B": "1"}, {"A": "1", "db/host": "1", "db.host": "2"}} {
+			w.replaceLayer(shopLayer, values)
+			w.await("a rollback", func() bool { return w.rollbacks > i })
+			w.waitFor(rolloutComplete)
+		}
+	})
+}
+
+// TestSyncRollingOverride checks a kill switch in an outage, while another layer has a rejected change.
+func TestSyncRollingOverride(t *testing.T) {
+	t.Parallel()
+	for name, isSyncDown := range map[string]bool{"running": false, "restarted": true} {
+		t.Run(name, func(t *testing.T) {
+			groupTest(t, []string{webPath, dbPath}, func(w *groupWorld) {
+				w.roles[commonLayer] = reader
+				w.write(commonLayer, "C", "crash")
+				w.waitFor(rolloutFailed)
+				w.beginOutage()
+				w.checked = func() {
+					if w.api.data(w.object)["C"] != "1" {
+						t.Fatal("the rejected value has come back")
+					}
+				}
+				if isSyncDown {
+					w.reader = nil
+					w.spend(time.Minute)
+					w.override("SWITCH", "on")
+					w.startProcess()
+					w.spend(2 * time.Minute)
+				} else if d := w.writeNow("SWITCH", "on"); d.Outcome != changePassed {
+					t.Errorf("got %+v", d)
+				}
+				w.wantEverywhere(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+				w.spend(5 * time.Minute)
+				w.waitFor(rolloutFailed)
+				if w.isForced || w.leader.isInOutage() {
+					t.Error("the override or the outage has not ended")
+				}
+			})
+		})
+	}
+}
+
+// TestSyncRollingRepeatedOverride checks that -now delivers a value that an ordinary rollout has stored in
+// the object, although the pods stay unready.
+func TestSyncRollingRepeatedOverride(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.beginOutage()
+		w.write(shopLayer, "A", "2")
+		w.waitFor(rolloutPaused)
+		if d := w.writeNow("A", "2"); d.Outcome != changePassed || d.Failing != 1 {
+			t.Errorf("got %+v, want a delivery to a failing object", d)
+		}
+		w.spend(5 * time.Minute)
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
+	})
+}
+
+// TestSyncRollingOverrideOfHealthyPods checks which pods -now deletes, and what it does with bad values.
+func TestSyncRollingOverrideOfHealthyPods(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		if d := w.writeNow("A", "2"); d.Outcome != changePassed || w.evictions > 0 {
+			t.Errorf("got %+v after %d evictions, want a StatefulSet to replace its pods itself", d, w.evictions)
+		}
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
+	})
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		if d := w.writeNow("A", "crash"); d.Outcome != changeFailed {
+			t.Errorf("got %+v for a crash", d)
+		}
+		w.wantData(kubeData{"A": "1", "C": "1"})
+		w.waitFor(rolloutFailed)
+
+		w.writeNow("A", "hang")
+		w.spend(5 * time.Minute)
+		w.wantEverywhere(kubeData{"A": "hang", "C": "1"})
+
+		// A later failure returns to the kill switch, although its own rollout has not ended.
+		w.writeNow("A", "2")
+		w.write(shopLayer, "B", "crash")
+		w.await("a restore", func() bool { return w.change.rejected != "" })
+		w.wantData(kubeData{"A": "2", "C": "1"})
+	})
+}
+
+// TestSyncRollingOverrideAfterKill checks that the silence of a killed process is not blamed on -now.
+func TestSyncRollingOverrideAfterKill(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.override("A", "2")
+		w.spend(3 * time.Second)
+		w.startProcess()
+		if d := w.writeNow("A", "2"); d.Outcome != changePassed {
+			t.Errorf("got %+v", d)
+		}
+	})
+}
+
+// TestSyncRollingUndelivered checks that -wait fails if pods cannot be deleted, or crash either way.
+func TestSyncRollingUndelivered(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.beginOutage()
+		w.api.faults["DELETE pods/*"] = http.StatusForbidden
+		if d := w.writeNow("A", "2"); d.Outcome != changeFailed || !strings.Contains(d.Reason, "delete") {
+			t.Errorf("got %+v without the permission", d)
+		}
+		clear(w.api.faults)
+		w.spend(time.Minute)
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
+
+		w.outage = true
+		if d := w.writeNow("A", "3"); d.Outcome != changeFailed || !strings.Contains(d.Reason, "exit status 3") {
+			t.Errorf("got %+v for pods that crash", d)
+		}
+	})
+}
+
+// TestSyncRollingOutage checks that an object counts for the alert only without a ready pod.
+func TestSyncRollingOutage(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		w.outage = true
+		w.pods[0].container.crash()
+		w.await("a failure", func() bool { return w.member.status.Health == healthFailing })
+		w.spend(time.Minute)
+		if w.leader.isInOutage() {
+			t.Error("got an outage with three ready pods")
+		}
+		w.beginOutage()
+	})
+}
+
+// TestSyncRollingFirstRollout checks that the settings of a new group pass only with their rollout, and
+// that the switch to -rolling restarts nothing.
+func TestSyncRollingFirstRollout(t *testing.T) {
+	t.Parallel()
+	for value, want := range map[string]rolloutState{"1": rolloutComplete, "crash": rolloutPaused} {
+		groupTest(t, []string{webPath}, func(w *groupWorld) {
+			if want == rolloutComplete {
+				defer w.keepsPods(webPath)()
+			}
+			w.write(shopLayer, "A", value)
+			w.leader = newRolloutGroup(groupRecord{}, time.Now())
+			w.startProcess()
+			w.waitFor(want)
+			w.spend(time.Minute)
+			if hasPassed := w.leader.Good != nil; hasPassed != (want == rolloutComplete) {
+				t.Errorf("with A=%s, the last good settings are %v", value, w.leader.Good)
+			}
+		})
+	}
+}
+
+// TestSyncRollingWithoutWorkload checks that a change passes, and is reported as unchecked.
+func TestSyncRollingWithoutWorkload(t *testing.T) {
+	t.Parallel()
+	groupTest(t, nil, func(w *groupWorld) {
+		w.write(shopLayer, "A", "crash")
+		w.waitFor(rolloutComplete)
+		w.wantState("next-start")
+		if !w.member.status.Unprobed {
+			t.Error("-wait would not warn")
+		}
+	})
+}
+
+// TestSyncRollingRandomSchedules checks, against the containers, that the leader passes no value that
+// crashes them, that only -now deletes pods, and that every pod ends up with the stored settings.
+func TestSyncRollingRandomSchedules(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	random := seededRand(t)
+	for range slowRounds(40, 2000) {
+		groupTest(t, []string{webPath, dbPath}[:1+random.IntN(2)], func(w *groupWorld) {
+			hasOverride := false
+			kills := 0
+			for i := range 6 {
+				isSettled := !w.leader.isOpen() && w.leader.isRebuilt && w.leader.Good.is(w.stored)
+				switch action := random.IntN(6); {
+				case action < 2:
+					w.write(shopLayer, "FLAG", fmt.Sprint(i))
+				case action == 2:
+					w.write(random.IntN(2), fmt.Sprint("B", i), "crash")
+				case action == 3 && isSettled:
+					hasOverride = true
+					w.override("SWITCH", fmt.Sprint(i))
+				case action == 4:
+					w.changeLeader()
+				case action == 5 && kills == 0: // two losses are a rejection
+					kills++
+					w.sync.log.printf("(sync is killed)")
+					w.startProcess()
+				}
+				w.spend(time.Second << random.IntN(7))
+				if good := w.dataOf(w.leader.Good); slices.Contains(slices.Collect(maps.Values(good)), "crash") {
+					t.Fatalf("%q has passed", good)
+				}
+			}
+			w.spend(time.Minute)
+			w.waitFor(rolloutComplete)
+			w.await("the end of the rollout", func() bool { return w.state() == stateRunning })
+			w.wantEverywhere(w.dataOf(w.stored))
+			if w.evictions > 0 && !hasOverride {
+				t.Errorf("got %d evictions without -now", w.evictions)
+			}
+		})
+	}
+}

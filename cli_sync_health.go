@@ -1,0 +1,209 @@
+// This file tells the leader how an object of "confman sync -rolling" fares, in the terms of an instance
+// of "confman run".
+
+package main
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+)
+
+// syncProbation makes the leader's deadline twice the default one of a Deployment.
+const syncProbation = 2 * defaultProgressDeadline / deadlineProbations
+
+// publish reports the state of an object. See groupLink.publish for endsTurn.
+func (s *syncer) publish(o *syncedObject, endsTurn bool) {
+	o.watcher.publish(o.statusReports())
+	if m := o.member; m != nil {
+		m.status = s.memberStatus(o)
+		m.link.publish(m.status, m.latest, endsTurn)
+	}
+}
+
+// memberStatus returns what an object checks in with.
+func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
+	m := o.member
+	status := instanceStatus{
+		Running: m.taken, Since: m.status.Since, TurnAt: m.status.TurnAt, WasFailing: m.status.WasFailing, Override: m.status.Override,
+		IsObject:  true,
+		Probation: syncProbation.Milliseconds(),
+		ProbeOK:   true, // an orderly stop of sync says nothing about the pods
+		Unprobed:  o.status.state == stateNextStart,
+		Serving:   !slices.ContainsFunc(s.workloadsOf(o), (*syncedWorkload).isDown),
+	}
+	status.Health, status.Reason = s.healthOf(o)
+	status.Undelivered = s.obstacleToOverride(o) != ""
+	if o.isWithheld() && !o.isPending() {
+		o.noteWithheld(&status)
+	}
+	if m.skipped != nil {
+		status.Tried = m.skipped
+		status.Outcome = trialInvalid
+		status.Reason = "its pods rejected the change before a write with -now"
+	}
+
+	status.OnTrial = m.isTurn && !status.Running.is(m.passed)
+	status.Forced = m.status.Forced && status.Health == healthTrying && status.Tried == nil
+	if status.Health != m.status.Health {
+		status.Since = m.uptime()
+	}
+	return status
+}
+
+// isWithheld reports whether the object holds other data than that of the settings it has been given.
+func (o *syncedObject) isWithheld() bool {
+	return o.failures != nil || o.change.refused != "" || o.change.rejected != ""
+}
+
+// noteWithheld amends the status of an object that withholds its settings. As an instance, it has
+// failed with them, and has returned to the last good ones if there are any.
+func (o *syncedObject) noteWithheld(status *instanceStatus) {
+	m := o.member
+	status.Reason = cmp.Or(o.change.refused, o.change.rejected)
+	if o.failures != nil {
+		status.Reason = reasonInvalid
+	}
+	if m.passed == nil || m.passed.is(m.taken) {
+		status.Health = healthFailing // so that the settings do not pass
+		status.Undelivered = true
+		return
+	}
+
+	status.Running = m.passed
+	status.Tried = m.taken
+	status.FailedAt = status.TurnAt
+	for _, failure := range o.failures {
+		status.Details = append(status.Details, singleLine(failure, 200))
+	}
+	switch {
+	case o.failures != nil || o.change.refused != "":
+		status.Outcome = trialInvalid
+	case status.Health == healthTrying:
+		status.Outcome = trialReturning
+	case status.Health == healthFailing:
+		status.Outcome = trialUnclear
+	default:
+		status.Outcome = trialRejected
+		status.Rejections = maxRetries + 1 // the old pods are the witnesses, so it needs no second try
+	}
+}
+
+// healthOf returns how the workloads fare with the data that an object holds, and why they fail.
+func (s *syncer) healthOf(o *syncedObject) (instanceHealth, string) {
+	if s.isTrying(o) {
+		return healthTrying, ""
+	}
+	if obstacle := s.obstacleToOverride(o); obstacle != "" {
+		return healthFailing, obstacle
+	}
+	if o.status.state == stateFailed && o.change.refused == "" {
+		return healthFailing, o.status.reason
+	}
+	if w := s.unhealthyWorkload(o); w != nil {
+		return healthFailing, w.String() + " has too few ready pods"
+	}
+	return healthOK, ""
+}
+
+// isTrying reports whether it is too early for a verdict on the data that an object holds.
+func (s *syncer) isTrying(o *syncedObject) bool {
+	m := o.member
+	switch {
+	case o.isPending():
+		return true
+	case o.status.state == "": // no pass has reached the object, or its first settings are invalid
+		return o.failures == nil
+	case o.isForced && !o.isWithheld():
+		isDelivered, obstacle := s.deliveryOf(o)
+		return !isDelivered && obstacle == ""
+	case o.status.state != stateStarting:
+		return false
+	case !m.passed.is(m.taken): // this includes the first rollout of a group
+		return true
+	}
+	// A change that came while the pods recover from the trial of an earlier process could not be undone.
+	hasHadVerdict := m.status.Since != 0
+	return !hasHadVerdict && s.unhealthyWorkload(o) != nil
+}
+
+// obstacleToOverride returns why the pods do not get the data of an override, or crash with it.
+func (s *syncer) obstacleToOverride(o *syncedObject) string {
+	if !o.isForced || o.isPending() || o.isWithheld() {
+		return ""
+	}
+	_, obstacle := s.deliveryOf(o)
+	return obstacle
+}
+
+// deliveryOf reports whether the pods that sync can replace have stayed up with an object's latest data,
+// ready or not. If not, it returns what keeps them from that, if anything does.
+func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string) {
+	var failure string
+	if o.status.state == stateFailed {
+		failure = o.status.reason
+	}
+	if !maps.Equal(o.stored.data, o.change.data) {
+		return false, failure
+	}
+
+	isDelivered = true
+	for _, w := range s.workloadsOf(o) {
+		if w.isRestartable() && !w.applied[o].sameData(o.history.settled) {
+			return false, failure
+		}
+		if crash := w.crashWith(o); crash != "" {
+			return false, crash
+		}
+		isDelivered = isDelivered && s.hasStayedUp(w, o)
+	}
+	return isDelivered, o.member.evictRefusal
+}
+
+// crashWith describes a container that keeps crashing with an object's data, or returns "".
+func (w *syncedWorkload) crashWith(o *syncedObject) string {
+	for _, p := range w.pods {
+		for _, c := range p.containers {
+			if p.isCurrent(o) && c.keepsCrashing() {
+				return w.describeFailure(c)
+			}
+		}
+	}
+	return ""
+}
+
+// hasStayedUp reports whether each pod that a restart replaces has run an object's data for -healthy.
+func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
+	isUnproven := func(c *syncedContainer) bool {
+		isUp := c.State.Running != nil || c.Ready // an init container that has finished is ready
+		return !isUp || time.Since(c.run.noticed) < o.healthy
+	}
+	for _, p := range w.pods {
+		if w.replaces(p) && (!p.isCurrent(o) || slices.ContainsFunc(p.containers, isUnproven)) {
+			return false
+		}
+	}
+	return !s.isDraining(w, o)
+}
+
+// workloadsOf returns the workloads that sync restarts, or would, for an object.
+func (s *syncer) workloadsOf(o *syncedObject) []*syncedWorkload {
+	return slices.DeleteFunc(slices.Clone(s.workloads), func(w *syncedWorkload) bool { return w.applied[o] == nil })
+}
+
+// unhealthyWorkload returns one of an object's workloads that lacks pods, or nil.
+func (s *syncer) unhealthyWorkload(o *syncedObject) *syncedWorkload {
+	for _, w := range s.workloadsOf(o) {
+		if !w.isHealthy() {
+			return w
+		}
+	}
+	return nil
+}
+
+// isDown reports whether the workload should have pods, and none is ready.
+func (w *syncedWorkload) isDown() bool {
+	desired, _, available := w.podCounts()
+	return desired > 0 && available == 0 && !slices.ContainsFunc(w.pods, (*syncedPod).isReady)
+}
