@@ -318,9 +318,30 @@ func TestSyncRollingRepeatedOverride(t *testing.T) {
 		if d := w.writeNow("A", "2"); d.Outcome != changePassed || d.Failing != 1 {
 			t.Errorf("got %+v, want a delivery to a failing object", d)
 		}
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
 		w.spend(5 * time.Minute)
 		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
 	})
+}
+
+// TestSyncRollingAfterOverride checks that a failure returns to a kill switch whose own rollout has not ended.
+func TestSyncRollingAfterOverride(t *testing.T) {
+	t.Parallel()
+	for _, isOverride := range []bool{false, true} {
+		groupTest(t, []string{webPath}, func(w *groupWorld) {
+			if !isOverride { // then that rollout has begun without a healthy pod
+				w.beginOutage()
+			}
+			w.writeNow("SWITCH", "on")
+			if isOverride {
+				w.override("B", "crash")
+			} else {
+				w.write(shopLayer, "B", "crash")
+			}
+			w.await("a restore", func() bool { return w.change.rejected != "" })
+			w.wantData(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+		})
+	}
 }
 
 // TestSyncRollingOverrideOfHealthyPods checks which pods -now deletes, and what it does with bad values.
@@ -342,12 +363,6 @@ func TestSyncRollingOverrideOfHealthyPods(t *testing.T) {
 		w.writeNow("A", "hang")
 		w.spend(5 * time.Minute)
 		w.wantEverywhere(kubeData{"A": "hang", "C": "1"})
-
-		// A later failure returns to the kill switch, although its own rollout has not ended.
-		w.writeNow("A", "2")
-		w.write(shopLayer, "B", "crash")
-		w.await("a restore", func() bool { return w.change.rejected != "" })
-		w.wantData(kubeData{"A": "2", "C": "1"})
 	})
 }
 
@@ -360,6 +375,81 @@ func TestSyncRollingOverrideAfterKill(t *testing.T) {
 		w.startProcess()
 		if d := w.writeNow("A", "2"); d.Outcome != changePassed {
 			t.Errorf("got %+v", d)
+		}
+	})
+}
+
+// wantReadyPods makes each pass check that a workload has a ready pod.
+func (w *groupWorld) wantReadyPods(path string) {
+	w.checked = func() {
+		if !slices.ContainsFunc(w.podsOf(path), func(p *fakePod) bool { return p.container.ready }) {
+			w.t.Fatalf("%s has no ready pod", path)
+		}
+	}
+}
+
+// TestSyncRollingResumesCrashingOverride checks that a new process takes no workload down with an override
+// that the pods have refused.
+func TestSyncRollingResumesCrashingOverride(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.writeNow("A", "crash")
+		w.spend(5 * time.Minute)
+		w.wantReadyPods(webPath)
+		w.startProcess()
+		w.spend(5 * time.Minute)
+		w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+	})
+}
+
+// TestSyncRollingOverrideDuringTrial checks that a change to another layer does not travel with an override.
+func TestSyncRollingOverrideDuringTrial(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.write(commonLayer, "C", "crash")
+		w.spend(8 * time.Second)
+		if d := w.writeNow("SWITCH", "on"); d.Outcome != changePassed {
+			t.Errorf("got %+v", d)
+		}
+		w.wantReadyPods(webPath)
+		w.await("a rollback", func() bool { return w.rollbacks > 0 })
+	})
+}
+
+// TestSyncRollingOverrideBesideTrial checks the same for another object of the workload.
+func TestSyncRollingOverrideBesideTrial(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop;configmap/web other", func(w *syncWorld) {
+		w.deploy(webPath)
+		other := w.sync.objects[1]
+		w.member = &syncMember{}
+		other.member = &syncMember{status: instanceStatus{OnTrial: true}}
+		w.setOf(other, "M=crash")
+		w.run(5 * time.Second)
+		w.force(1)
+		w.set("A=2")
+		w.until("a restore", func() bool { return other.change.rejected != "" })
+		if w.change.rejected != "" || !slices.ContainsFunc(w.pods, func(p *fakePod) bool { return p.container.ready }) {
+			t.Errorf("the override was undone (%s), or no pod is ready", w.change.rejected)
+		}
+	})
+}
+
+// TestSyncRollingStuckOverride checks that an override which cannot finish fails, and blocks no repair.
+func TestSyncRollingStuckOverride(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		if d := w.writeNow("A", "hang"); d.Outcome != changeFailed {
+			t.Errorf("got %+v", d)
+		}
+		w.write(shopLayer, "A", "1")
+		w.await("the repair", func() bool { return w.api.data(w.object)["A"] == "1" })
+	})
+	groupTest(t, []string{webPath, workerPath}, func(w *groupWorld) {
+		w.put(workerPath, "spec: {paused: true}")
+		w.writeNow("A", "2")
+		if !w.member.status.Unprobed {
+			t.Error("-wait would not warn about the paused workload")
 		}
 	})
 }

@@ -30,7 +30,7 @@ func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
 		IsObject:  true,
 		Probation: syncProbation.Milliseconds(),
 		ProbeOK:   true, // an orderly stop of sync says nothing about the pods
-		Unprobed:  o.status.state == stateNextStart,
+		Unprobed:  s.isUnchecked(o),
 		Serving:   !slices.ContainsFunc(s.workloadsOf(o), (*syncedWorkload).isDown),
 	}
 	status.Health, status.Reason = s.healthOf(o)
@@ -50,6 +50,12 @@ func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
 		status.Since = m.uptime()
 	}
 	return status
+}
+
+// isUnchecked reports whether an object is next-start, or will be once its rollouts have ended.
+func (s *syncer) isUnchecked(o *syncedObject) bool {
+	cannotTry := func(w *syncedWorkload) bool { return !w.canTry() }
+	return o.status.state == stateNextStart || o.isForced && slices.ContainsFunc(s.workloadsOf(o), cannotTry)
 }
 
 // isWithheld reports whether the object holds other data than that of the settings it has been given.
@@ -156,9 +162,24 @@ func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string)
 		if crash := w.crashWith(o); crash != "" {
 			return false, crash
 		}
-		isDelivered = isDelivered && s.hasStayedUp(w, o)
+		if s.hasStayedUp(w, o) {
+			continue
+		}
+		isDelivered = false
+		if w.isOverdueWith(o) {
+			obstacle = w.String() + " has pods that do not run the data, and has passed its deadline"
+		}
 	}
-	return isDelivered, o.member.evictRefusal
+	return isDelivered, cmp.Or(o.member.evictRefusal, obstacle)
+}
+
+// isOverdueWith reports whether the rollout of an object's override has made no progress for too long.
+func (w *syncedWorkload) isOverdueWith(o *syncedObject) bool {
+	stalled := time.Since(o.member.forcedAt)
+	if w.trial != nil {
+		stalled = min(stalled, time.Since(w.trial.progress.advanced))
+	}
+	return stalled > w.progressDeadline()+o.healthy
 }
 
 // crashWith describes a container that keeps crashing with an object's data, or returns "".
@@ -184,7 +205,8 @@ func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 			return false
 		}
 	}
-	return !s.isDraining(w, o)
+	lacksPods := w.canTry() && w.pods == nil
+	return !lacksPods && !s.isDraining(w, o)
 }
 
 // workloadsOf returns the workloads that sync restarts, or would, for an object.
