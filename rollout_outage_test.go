@@ -82,6 +82,14 @@ var outageTests = []decisionTest{
 		r.leave("a", exitFailed)
 		r.check(r.Losses == 0 && r.cause == causeDown, "no loss")
 	}},
+	{"it is lost if it disappears, which the change may have caused", "a", func(r *rig) {
+		r.ail("a")
+		r.change()
+		r.take("a")
+		r.leave("a", "")
+		r.run(memberTimeout)
+		r.check(r.Losses == 1, "a loss")
+	}},
 	{"an outage lasts while a failing instance tries a change", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
