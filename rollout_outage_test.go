@@ -90,6 +90,17 @@ var outageTests = []decisionTest{
 		r.run(memberTimeout)
 		r.check(r.Losses == 1, "a loss")
 	}},
+	{"it is not lost once it has failed beside a healthy one", "ab", func(r *rig) {
+		r.ail("ab")
+		r.change()
+		r.take("a")
+		r.giveUp("a", trialUnclear, healthFailing)
+		r.pass("b")
+		r.run(ownFaultPeriod + time.Second)
+		r.leave("a", "")
+		r.run(2 * memberTimeout)
+		r.check(r.Losses == 0, "no loss")
+	}},
 	{"an outage lasts while a failing instance tries a change", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
