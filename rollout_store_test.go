@@ -307,7 +307,7 @@ func TestCheckInIsBounded(t *testing.T) {
 			v.Set(reflect.MakeSlice(v.Type(), 2, 2))
 		case v.CanInt():
 			v.SetInt(math.MaxInt64)
-		case v.Kind() == reflect.Bool, v.CanUint(), field.Anonymous:
+		case v.Kind() == reflect.Bool, v.Type() == reflect.TypeFor[*bool](), v.CanUint(), field.Anonymous:
 			continue
 		}
 		if err := in.validate(); !errors.Is(err, errBadRequest) {

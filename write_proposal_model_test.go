@@ -197,6 +197,12 @@ func (m *approvalModel) newEvents() (events []event) {
 		}
 		events = append(events, e)
 		m.revision = e.Revision
+		if isConfigAction(e) && e.Key == recipientsKey && e.Namespace != "managed" { // as by an undo or a restore
+			m.recipients[e.Namespace] = ""
+			if e.NewValue != nil {
+				m.recipients[e.Namespace] = *e.NewValue
+			}
+		}
 		for _, p := range m.proposals {
 			if p.ns == e.Namespace && !p.isClosed {
 				p.observe(e)
@@ -410,6 +416,7 @@ func (m *approvalModel) approve(who *modelCredential, p *modelProposal) {
 	}
 
 	statuses := make([]int, 2)
+	bodies := make([][]byte, 2)
 	var wg sync.WaitGroup
 	secret := who.secret()
 	for i := range statuses {
@@ -420,12 +427,13 @@ func (m *approvalModel) approve(who *modelCredential, p *modelProposal) {
 				return
 			}
 			statuses[i] = resp.status
+			bodies[i] = resp.body
 		})
 	}
 	wg.Wait()
 	slices.Sort(statuses)
 	if !slices.Equal(statuses, []int{http.StatusOK, http.StatusNotFound}) {
-		m.t.Fatalf("two approvals of %+v: got %v, want one to succeed", p, statuses)
+		m.t.Fatalf("two approvals of %+v: got %v, want one to succeed: %s", p, statuses, bodies)
 	}
 	p.isClosed = true
 	events := m.newEvents()
