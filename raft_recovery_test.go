@@ -1056,6 +1056,7 @@ func TestCommandsDuringOutage(t *testing.T) {
 	}
 	s.mustFail(1, "confman ls", "get", "-stale", "typo")
 	s.mustFail(1, "not found", "get", "-stale", "web,typo")
+	s.mustFail(1, "confman status", "set", "web", "A=2")
 }
 
 // TestAPIKeyRotationUnderLoad checks that a client that adopts each new secret sees no failures
