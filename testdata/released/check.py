@@ -98,6 +98,11 @@ def compare_node(url: str, expected: JSON, label: str) -> Iterator[str]:
     for state in (expected, actual):
         state["keys"] = [key for key in state["keys"] if key["name"] not in expired]
 
+    # A proposed value shows the time of the node's latest revision, which is not part of it.
+    for proposal in expected.get("proposals", []):
+        for change in proposal["changes"]:
+            (change.get("to") or {}).pop("updatedAt", None)
+
     if any(is_due(revert["revertsAt"]) for revert in expected["reverts"]):
         for name in list(expected):
             if name in CHANGED_BY_REVERT or name.startswith("diff "):
