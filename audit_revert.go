@@ -345,11 +345,7 @@ func (n *raftNode) proposeRevert(rev uint64) error {
 // listReverts responds with the pending reverts in the namespaces that the caller may read.
 func (s *server) listReverts(c *request) error {
 	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
-		var from uint64
-		if len(p.from) == 8 {
-			from = binary.BigEndian.Uint64([]byte(p.from))
-		}
-		for _, r := range v.activeReverts(from) {
+		for _, r := range v.activeReverts(p.fromRevision()) {
 			if !c.caller.can(reader, r.Namespace) {
 				continue
 			}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -521,6 +522,27 @@ func TestSyncRollingWithoutWorkload(t *testing.T) {
 			t.Error("-wait would not warn")
 		}
 	})
+}
+
+// TestSyncRollingCommand runs the command against a real node and the fake API server. No pod uses the
+// object, so -wait must succeed with a warning.
+func TestSyncRollingCommand(t *testing.T) {
+	t.Parallel()
+	const ns = "sync-rolling"
+	n := sharedNode(t)
+	n.put(t, ns, "A", "1")
+	server := httptest.NewTLSServer(newFakeKubernetes())
+	defer server.Close()
+	pod := newShell(t, n.addKey(t, ns, "app", ns), n)
+	token := newFakeIssuer(t).sign(`{"sub": "system:serviceaccount:shop:sync"}`)
+	pod.useKubernetes(server.Listener.Addr().String(), server.Certificate(), "shop", token)
+	svc := pod.startSync("-rolling", "secret/web "+ns)
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+
+	s := newShell(t, adminKey, n)
+	s.wantExit(0, "", "set "+ns+" A=2 -wait 3m", "nothing checked the change in secret/web@shop")
+	s.wantExit(0, "", "set "+ns+" A=3 -now -wait 3m", "secret/web@shop only at their next start")
+	svc.stopSync()
 }
 
 // TestSyncRollingRandomSchedules checks, against the containers, that the leader passes no value that

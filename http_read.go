@@ -408,6 +408,14 @@ func (c *request) parsePage(kind byte, defaultLimit, maxLimit uint64) (*page, er
 	return p, nil
 }
 
+// fromRevision returns where the page starts in a list whose items are named by a revision.
+func (p *page) fromRevision() uint64 {
+	if len(p.from) != 8 {
+		return 0
+	}
+	return binary.BigEndian.Uint64([]byte(p.from))
+}
+
 // maxPageBytes is the default size at which a page ends early.
 const maxPageBytes = 8 << 20
 

@@ -810,10 +810,7 @@ func testRollingUpgradeAndRollback(t *testing.T, commit string) {
 	t.Parallel()
 	previous := releaseBinary(t, commit)
 	c := newCluster(t, 3, fastElections)
-	for _, n := range c.nodes {
-		n.exe = previous
-	}
-	c.start()
+	c.startWith(previous)
 	for _, exe := range []string{"", previous} {
 		for _, n := range c.nodes {
 			n.stop()
@@ -840,10 +837,7 @@ func TestUpgradeDuringRollout(t *testing.T) {
 		t.Parallel()
 		old := releaseBinary(t, format4Release)
 		c := newCluster(t, 3, stableLeader) // an old leader would grant turns
-		for _, n := range c.nodes {
-			n.exe = old
-		}
-		c.start()
+		c.startWith(old)
 		return (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
 	}
 	// upgradeAll lets a new node lead before it upgrades the last one. Although release lets the
@@ -929,18 +923,15 @@ func TestUpgradeDuringRollout(t *testing.T) {
 func TestUpgradeKeepsRollout(t *testing.T) {
 	t.Parallel()
 	for _, release := range []string{format5Release, latestRelease} {
-		t.Run(release, func(t *testing.T) { checkUpgradeKeepsRollout(t, release) })
+		t.Run(release, func(t *testing.T) { testUpgradeKeepsRollout(t, release) })
 	}
 }
 
-func checkUpgradeKeepsRollout(t *testing.T, commit string) {
+func testUpgradeKeepsRollout(t *testing.T, commit string) {
 	t.Parallel()
 	old := releaseBinary(t, commit)
 	c := newCluster(t, 3, stableLeader)
-	for _, n := range c.nodes {
-		n.exe = old
-	}
-	c.start()
+	c.startWith(old)
 	g := (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
 	g.exe = ""
 	g.addHost()
@@ -979,10 +970,7 @@ func TestApprovalsNeedUpgrade(t *testing.T) {
 	t.Parallel()
 	old := releaseBinary(t, latestRelease)
 	c := newCluster(t, 3, stableLeader)
-	for _, n := range c.nodes {
-		n.exe = old
-	}
-	c.start()
+	c.startWith(old)
 	c.leader().put(t, "web", "A", "1")
 	for _, line := range []string{"proposals", "proposals web", "approve 1 -y", "reject 1"} {
 		newShell(t, adminKey, c.nodes[0]).wantExit(1, "", line, "upgrade")
@@ -1028,10 +1016,7 @@ func TestUpgradeFromOlderRelease(t *testing.T) {
 	older := releaseBinary(t, "0705d5a")
 	c := newCluster(t, 3, fastElections)
 	c.expectedErrors = []string{"level=ERROR"} // both versions report the refused connections
-	for _, n := range c.nodes {
-		n.exe = older
-	}
-	c.start()
+	c.startWith(older)
 	want := c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
 	s := newShell(t, adminKey, c.nodes[0])
@@ -1066,6 +1051,14 @@ const format5Release = "c9cc66a"
 
 // latestRelease is the last release without approvals.
 const latestRelease = "f4ec7a0"
+
+// startWith starts every node with the binary of a release.
+func (c *cluster) startWith(exe string) {
+	for _, n := range c.nodes {
+		n.exe = exe
+	}
+	c.start()
+}
 
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map

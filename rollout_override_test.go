@@ -611,4 +611,10 @@ func TestNowWithAllow(t *testing.T) {
 	if !slices.ContainsFunc(extras.Coded, func(note codedNote) bool { return note.Code == codeMayRollBack }) {
 		t.Errorf("got %+v, want a note that the change can be rolled back", extras)
 	}
+	for write, isPromised := range map[string]bool{base + " OTHER=2": true, ns + " LEVEL=3": false} {
+		code, _, stderr := newShell(t, adminKey, n).run("", strings.Fields("set -now "+write)...)
+		if code != 0 || strings.Contains(stderr, "will not roll") != isPromised {
+			t.Errorf("set %s: got %d and %q; want a promise of no rollback: %t", write, code, stderr, isPromised)
+		}
+	}
 }

@@ -403,7 +403,7 @@ func (m *approvalModel) whyRefused(who *modelCredential, p *modelProposal) (outc
 	return outdated, []int{http.StatusConflict}
 }
 
-// approve sends an approval twice at once.
+// approve sends two concurrent approvals.
 func (m *approvalModel) approve(who *modelCredential, p *modelProposal) {
 	w := modelWrite{"POST", proposalPath(fmt.Sprint(p.id)) + "/approve", ""}
 	if outcome, statuses := m.whyRefused(who, p); outcome != "" {

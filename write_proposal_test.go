@@ -90,7 +90,7 @@ func TestApprovalSurvivesLeader(t *testing.T) {
 		var second *httpResponse
 		eventually(t, waitTimeout, func() error {
 			second = mustDo(t, "POST", survivor.url+proposalPath(id)+"/approve", boKey, "")
-			if second.status == http.StatusGatewayTimeout {
+			if second.status == http.StatusServiceUnavailable || second.status == http.StatusGatewayTimeout {
 				return fmt.Errorf("got %v", second)
 			}
 			return nil
