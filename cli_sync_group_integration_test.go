@@ -152,13 +152,31 @@ func TestKubernetesSyncRolling(t *testing.T) {
 		},
 	}
 
+	noFault := func(*rollingScene) {}
+	killLeader := func(s *rollingScene) { s.cluster.leader().kill() }
+
+	// Without -rolling, the new process tries the rejected value again, and must restore the data again.
+	for suffix, fault := range map[string]func(s *rollingScene){"": noFault, ", with the leader": killLeader} {
+		scenes["sync is killed after a restore"+suffix] = func(s *rollingScene) {
+			s.deploy(kubeDeployment, "replicas: 2")
+			s.cluster.leader().put(s.t, s.ns, "A", "crash")
+			s.sync.waitForLog("(?s)restoring.*restarting") // its rollout has yet to end
+			s.killSync()
+			fault(s)
+			s.start("secret/web NS")
+			s.sync.waitForLog("(?s)restoring.*is up to date")
+			s.waitData("secret/web", kubeData{"A": "1"})
+			s.wantPods(2, kubeData{"A": "1"})
+		}
+	}
+
 	faults := map[string]func(s *rollingScene){
-		"": func(*rollingScene) {},
+		"": noFault,
 		", and sync is killed": func(s *rollingScene) {
 			s.killSync()
 			s.start(s.objects...)
 		},
-		", and the leader is killed": func(s *rollingScene) { s.cluster.leader().kill() },
+		", and the leader is killed": killLeader,
 	}
 	for suffix, fault := range faults {
 		scenes["a value is rejected"+suffix] = func(s *rollingScene) {
