@@ -346,6 +346,33 @@ func TestApprovalHasRollout(t *testing.T) {
 	}
 }
 
+// TestApprovalBehindUnpassedChange checks that an approver gets past a refusal of -now by following its
+// advice, without an admin.
+func TestApprovalBehindUnpassedChange(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, withApprover)
+	n := c.nodes[0]
+	n.put(t, "web", "A", "1")
+	p := playInstance(t, n, n.addKey(t, "web", "app", "web"), "web")
+	n.waitForWarmUp(t)
+	anaKey := c.putAPIKey("ana", `{"role":"reader","namespaces":["web"],"proposes":["web"]}`)
+	ana := newShell(t, anaKey, n)
+	bo := newShell(t, boKey, n)
+	bo.wantExit(0, "", "approve -y "+n.propose(t, anaKey, "web", `{"A":"2"}`))
+	p.wantOverridden(false)
+
+	killSwitch := n.propose(t, anaKey, "web", `{"OFF":"1"}`)
+	_, _, refusal := bo.run("", "approve", "-y", "-now", killSwitch)
+	advice := found(refusal, `"confman (undo [^"]*)"`)
+	if len(advice) != 1 {
+		t.Fatalf("got %q, want a refusal that suggests an undo", refusal)
+	}
+	undo := strings.Fields(ana.wantExit(0, "", advice[0]+" -y"))
+	bo.wantExit(0, "", "approve -y -now "+undo[len(undo)-1])
+	bo.wantExit(0, "", "approve -y -now "+killSwitch)
+	p.wantOverridden(true)
+}
+
 // TestApprovalShowsLostEncryption checks that -show does not make plaintext look like a new secret.
 func TestApprovalShowsLostEncryption(t *testing.T) {
 	t.Parallel()
