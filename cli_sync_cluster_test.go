@@ -294,6 +294,7 @@ type fakeCluster struct {
 	capacity int                      // if set, how many pods of a workload's template can be scheduled
 	outage   bool                     // every start ends in a crash
 	isSick   bool                     // see fakeContainer.sicken
+	warmUp   time.Duration            // if set, how long a container runs before it is ready
 
 	evictions int // by requests
 }
@@ -370,6 +371,7 @@ func (c *fakeCluster) tick() {
 		scheduled[group]++
 		if c.capacity == 0 || p.container.starts > 0 || scheduled[group] <= c.capacity {
 			p.container.step(p.template.Spec, c.api.data, c.outage)
+			p.container.ready = p.container.ready && time.Since(p.container.since) >= c.warmUp
 			if c.isSick {
 				p.container.sicken()
 			}

@@ -14,9 +14,11 @@ import (
 	"time"
 )
 
-// A groupWorld is a syncWorld whose only object has the layers common and shop, and checks in with a leader.
+// A groupWorld is a syncWorld with an object that has two layers, and checks in with a leader.
 type groupWorld struct {
 	*syncWorld
+	all []*groupWorld // one for each object of the syncWorld, including this one
+
 	leader rolloutGroup
 	since  time.Time // of the leader
 	roles  []role
@@ -32,18 +34,33 @@ const commonLayer, shopLayer = 0, 1
 
 // groupTest runs test once some workloads have passed A=1 in shop and C=1 in common.
 func groupTest(t *testing.T, paths []string, test func(w *groupWorld)) {
-	syncTest(t, "secret/web common,shop", func(inner *syncWorld) {
-		w := &groupWorld{syncWorld: inner, roles: []role{app, app}, versions: map[uint64]map[string]string{}, stored: revisions{0, 0}}
-		w.leader = newRolloutGroup(groupRecord{}, time.Now())
-		w.write(commonLayer, "C", "1")
-		w.write(shopLayer, "A", "1")
-		for _, path := range paths {
-			w.addWorkload(path)
-			w.put(path, "spec: {replicas: 4}")
+	groupsTest(t, "secret/web common,shop", paths, test)
+}
+
+// pairTest is groupTest for a Deployment with a second object, which has M=1 and layers of its own.
+func pairTest(t *testing.T, test func(w, other *groupWorld)) {
+	groupsTest(t, "secret/web common,shop;configmap/web base,other", []string{webPath}, func(w *groupWorld) { test(w, w.all[1]) })
+}
+
+func groupsTest(t *testing.T, args string, paths []string, test func(first *groupWorld)) {
+	syncTest(t, args, func(inner *syncWorld) {
+		all := make([]*groupWorld, len(inner.sync.objects))
+		for i := range all {
+			w := &groupWorld{syncWorld: inner, all: all, roles: []role{app, app}, versions: map[uint64]map[string]string{}, stored: revisions{0, 0}}
+			w.leader = newRolloutGroup(groupRecord{}, time.Now())
+			w.write(commonLayer, "C", "1")
+			w.write(shopLayer, []string{"A", "M"}[i], "1")
+			all[i] = w
 		}
-		w.startProcess()
-		w.waitFor(rolloutComplete)
-		test(w)
+		for _, path := range paths {
+			inner.addWorkload(path)
+			inner.put(path, "spec: {replicas: 4}")
+		}
+		all[0].startProcess()
+		for _, w := range all {
+			w.waitFor(rolloutComplete)
+		}
+		test(all[0])
 	})
 }
 
@@ -121,9 +138,14 @@ func (w *groupWorld) facts() storeFacts {
 func (w *groupWorld) startProcess() {
 	time.Sleep(time.Millisecond) // see isReplacement
 	w.restart()
-	o := w.syncedObject
+	for i, o := range w.sync.objects {
+		w.all[i].join(o)
+	}
+}
+
+func (w *groupWorld) join(o *syncedObject) {
 	o.latest = w.layersOf(w.stored).layers
-	o.watcher = newLayerWatcher(&apiClient{}, o.refs, "secret/web", "shop", nil)
+	o.watcher = newLayerWatcher(&apiClient{}, o.refs, o.object.String(), "shop", nil)
 	w.reader = newGrantReader(o, "shop")
 	record := w.leader.view(time.Now())
 	if record.Good != nil && o.startWithGood(w.layersOf(record.Good), record) {
@@ -147,7 +169,7 @@ func (w *groupWorld) checkIn() {
 	if response.Rebuilding {
 		return
 	}
-	grant := objectGrant{object: w.syncedObject, latest: w.stored}
+	grant := objectGrant{object: w.reader.object, latest: w.stored}
 	grant.leaderResponse = leaderResponse{checkInResponse: response, turnAt: link.next.TurnAt}
 	switch record := response.Record; {
 	case record.Override != 0 && record.Override != w.reader.override:
@@ -163,13 +185,23 @@ func (w *groupWorld) checkIn() {
 // step lets a second go by.
 func (w *groupWorld) step() {
 	w.tick()
-	if w.reader != nil {
-		if w.isPending() || !time.Now().Before(w.nextPass) {
-			w.pass()
-			w.sync.publish(w.syncedObject, false)
+	isDue := slices.ContainsFunc(w.sync.objects, (*syncedObject).isPending) || !time.Now().Before(w.nextPass)
+	if w.reader != nil && isDue {
+		w.pass()
+		for _, o := range w.sync.objects {
+			w.sync.publish(o, false)
 		}
-		w.checkIn()
 	}
+	for _, each := range w.all {
+		if w.reader != nil {
+			each.checkIn()
+		}
+		each.decide()
+	}
+}
+
+// decide plays the leader's timer.
+func (w *groupWorld) decide() {
 	g := &w.leader
 	g.decide(w.facts(), w.since, time.Now())
 	g.stored = new(g.transition())
@@ -380,45 +412,158 @@ func TestSyncRollingOverrideAfterKill(t *testing.T) {
 	})
 }
 
-// wantReadyPods makes each pass check that a workload has a ready pod.
-func (w *groupWorld) wantReadyPods(path string) {
-	w.checked = func() {
-		if !slices.ContainsFunc(w.podsOf(path), func(p *fakePod) bool { return p.container.ready }) {
-			w.t.Fatalf("%s has no ready pod", path)
+// readyPods counts those of the Deployment.
+func (w *groupWorld) readyPods() int {
+	return len(slices.DeleteFunc(w.podsOf(webPath), func(p *fakePod) bool { return !p.container.ready }))
+}
+
+// spendUp is spend for a Deployment that may have no ready pod only for as long as a restart takes.
+func (w *groupWorld) spendUp(d time.Duration) {
+	w.t.Helper()
+	const restartSeconds = 5
+	seconds := 0
+	for range d / time.Second {
+		w.step()
+		if w.readyPods() == 0 {
+			seconds++
 		}
+	}
+	if seconds > restartSeconds {
+		w.t.Errorf("no pod was ready for %d s", seconds)
 	}
 }
 
-// TestSyncRollingResumesCrashingOverride checks that a new process takes no workload down with an override
-// that the pods have refused.
-func TestSyncRollingResumesCrashingOverride(t *testing.T) {
+// TestSyncRollingAfterCrashingOverride checks that an override which the pods have refused takes no
+// workload down later, although it stays stored.
+func TestSyncRollingAfterCrashingOverride(t *testing.T) {
 	t.Parallel()
-	groupTest(t, []string{webPath}, func(w *groupWorld) {
-		w.writeNow("A", "crash")
+	for name, next := range map[string]func(w *groupWorld){
+		"new process":   (*groupWorld).startProcess,
+		"next override": func(w *groupWorld) { w.override("SWITCH", "on") },
+		"write while sync is down": func(w *groupWorld) {
+			w.reader = nil
+			w.write(commonLayer, "D", "2")
+			w.spend(5 * time.Second)
+			w.startProcess()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			groupTest(t, []string{webPath}, func(w *groupWorld) {
+				w.writeNow("A", "crash")
+				w.spend(5 * time.Minute)
+				next(w)
+				w.spendUp(10 * time.Minute)
+				w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+			})
+		})
+	}
+}
+
+// TestSyncRollingOverrideBesideBrokenWorkload checks that the crashes of another workload do not make a
+// crashing override the data that a healthy one returns to.
+func TestSyncRollingOverrideBesideBrokenWorkload(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath, workerPath}, func(w *groupWorld) {
+		w.setImage(workerPath, "broken")
+		w.put(webPath, "spec: {strategy: {type: Recreate}}") // its pods then crash later
 		w.spend(5 * time.Minute)
-		w.wantReadyPods(webPath)
-		w.startProcess()
-		w.spend(5 * time.Minute)
-		w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+		w.override("A", "crash")
+		w.await("a restore", func() bool { return w.change.rejected != "" })
+		w.wantData(kubeData{"A": "1", "C": "1"})
 	})
 }
 
-// TestSyncRollingOverrideDuringTrial checks that a change to another layer does not travel with an override.
+// TestSyncRollingOverrideDuringTrial checks that a change to another layer does not travel with an
+// override, and is rolled back afterwards, even if pods need longer than -healthy to become ready.
 func TestSyncRollingOverrideDuringTrial(t *testing.T) {
 	t.Parallel()
-	groupTest(t, []string{webPath}, func(w *groupWorld) {
-		w.write(commonLayer, "C", "crash")
-		w.spend(8 * time.Second)
-		if d := w.writeNow("SWITCH", "on"); d.Outcome != changePassed {
-			t.Errorf("got %+v", d)
+	for _, warmUp := range []time.Duration{0, 3 * probationPeriod} {
+		groupTest(t, []string{webPath}, func(w *groupWorld) {
+			w.spend(time.Minute)
+			w.warmUp = warmUp
+			w.write(commonLayer, "C", "crash")
+			w.spend(8 * time.Second)
+			if d := w.writeNow("SWITCH", "on"); d.Outcome != changePassed {
+				t.Errorf("got %+v", d)
+			}
+			w.await("ready pods", func() bool { return w.readyPods() > 0 })
+			w.spendUp(5 * time.Minute)
+			w.wantEverywhere(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+			if w.rollbacks != 1 {
+				t.Errorf("got %d rollbacks with a warm-up of %v", w.rollbacks, warmUp)
+			}
+		})
+	}
+}
+
+// TestSyncRollingOverrideBesideChange checks the same for a change to another object of the workload,
+// which is written shortly before the override, or before it in an outage.
+func TestSyncRollingOverrideBesideChange(t *testing.T) {
+	t.Parallel()
+	wantEnd := func(w, other *groupWorld) {
+		w.t.Helper()
+		w.wantData(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+		if w.readyPods() != 4 || other.rollbacks != 1 {
+			w.t.Errorf("got %d ready pods and %d rollbacks", w.readyPods(), other.rollbacks)
 		}
-		w.wantReadyPods(webPath)
-		w.await("a rollback", func() bool { return w.rollbacks > 0 })
+	}
+	for _, value := range []string{"crash", "hang"} {
+		for seconds := range 6 {
+			pairTest(t, func(w, other *groupWorld) {
+				other.write(shopLayer, "M", value)
+				w.spend(time.Duration(seconds) * time.Second)
+				w.override("SWITCH", "on")
+				w.spendUp(5 * time.Minute)
+				wantEnd(w, other)
+			})
+		}
+		pairTest(t, func(w, other *groupWorld) {
+			w.beginOutage()
+			other.write(shopLayer, "M", value)
+			w.spend(5 * time.Minute)
+			w.override("SWITCH", "on")
+			w.spend(5 * time.Minute)
+			wantEnd(w, other)
+		})
+	}
+}
+
+// TestSyncRollingCrashingOverrideBesideChange checks that a good change to another object is not blamed.
+func TestSyncRollingCrashingOverrideBesideChange(t *testing.T) {
+	t.Parallel()
+	pairTest(t, func(w, other *groupWorld) {
+		other.write(shopLayer, "M", "2")
+		w.spend(6 * time.Second)
+		w.override("A", "crash")
+		w.spend(10 * time.Minute)
+		w.wantData(kubeData{"A": "1", "C": "1"})
+		other.waitFor(rolloutComplete)
+		if other.rollbacks > 0 {
+			t.Error("the good change was rolled back")
+		}
 	})
 }
 
-// TestSyncRollingOverrideBesideTrial checks the same for another object of the workload.
-func TestSyncRollingOverrideBesideTrial(t *testing.T) {
+// TestSyncRollingDeliveredOverride checks that a new process does not wait for an override that has been
+// delivered, while a pod is pending.
+func TestSyncRollingDeliveredOverride(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.writeNow("SWITCH", "on")
+		w.spend(5 * time.Minute)
+		w.put(webPath, "spec: {progressDeadlineSeconds: 600, replicas: 5}")
+		w.capacity = 4
+		w.spend(5 * time.Minute)
+		w.startProcess()
+		w.write(shopLayer, "A", "2")
+		w.spend(time.Minute)
+		w.wantData(kubeData{"A": "2", "C": "1", "SWITCH": "on"})
+	})
+}
+
+// TestSyncRollingOverrideBesideFirstTrial checks an override while another object of the workload is on
+// trial, and has no last good settings to return to.
+func TestSyncRollingOverrideBesideFirstTrial(t *testing.T) {
 	t.Parallel()
 	syncTest(t, "secret/web shop;configmap/web other", func(w *syncWorld) {
 		w.deploy(webPath)
