@@ -32,14 +32,20 @@ type groupWorld struct {
 
 const commonLayer, shopLayer = 0, 1
 
+// The arguments of sync.
+const (
+	oneObject  = "secret/web common,shop"
+	twoObjects = oneObject + ";configmap/web base,other"
+)
+
 // groupTest runs test once some workloads have passed A=1 in shop and C=1 in common.
 func groupTest(t *testing.T, paths []string, test func(w *groupWorld)) {
-	groupsTest(t, "secret/web common,shop", paths, test)
+	groupsTest(t, oneObject, paths, test)
 }
 
 // pairTest is groupTest for a Deployment with a second object, which has M=1 and layers of its own.
 func pairTest(t *testing.T, test func(w, other *groupWorld)) {
-	groupsTest(t, "secret/web common,shop;configmap/web base,other", []string{webPath}, func(w *groupWorld) { test(w, w.all[1]) })
+	groupsTest(t, twoObjects, []string{webPath}, func(w *groupWorld) { test(w, w.all[1]) })
 }
 
 func groupsTest(t *testing.T, args string, paths []string, test func(first *groupWorld)) {
@@ -240,10 +246,15 @@ func (w *groupWorld) waitFor(state rolloutState) {
 	w.await(string(state), func() bool { return w.leader.state == state && w.leader.Target.is(w.stored) })
 }
 
-// wantEverywhere checks that the object and every container of a workload have some data.
+// wantEverywhere checks that the first object and every container of a workload have some data. The
+// containers must also have the stored settings of any other object.
 func (w *groupWorld) wantEverywhere(want kubeData) {
 	w.t.Helper()
 	w.wantData(want)
+	want = maps.Clone(want)
+	for _, other := range w.all[1:] {
+		maps.Copy(want, other.dataOf(other.stored))
+	}
 	for _, p := range w.pods {
 		if p.deleted.IsZero() && p.container.starts > 0 && !maps.Equal(p.container.env, want) {
 			w.t.Fatalf("%s has %q, want %q", p.name, p.container.env, want)
@@ -502,7 +513,7 @@ func TestSyncRollingOverrideBesideChange(t *testing.T) {
 	t.Parallel()
 	wantEnd := func(w, other *groupWorld) {
 		w.t.Helper()
-		w.wantData(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+		w.wantEverywhere(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
 		if w.readyPods() != 4 || other.rollbacks != 1 {
 			w.t.Errorf("got %d ready pods and %d rollbacks", w.readyPods(), other.rollbacks)
 		}
@@ -697,34 +708,41 @@ func TestSyncRollingRandomSchedules(t *testing.T) {
 	t.Parallel()
 	random := seededRand(t)
 	for range slowRounds(40, 2000) {
-		groupTest(t, []string{webPath, dbPath}[:1+random.IntN(2)], func(w *groupWorld) {
+		args := pickOne(random, oneObject, twoObjects)
+		groupsTest(t, args, []string{webPath, dbPath}[:1+random.IntN(2)], func(w *groupWorld) {
+			w.spend(time.Minute)
+			w.warmUp = pickOne(random, 0, 0, 2*probationPeriod)
 			hasOverride := false
 			kills := 0
 			for i := range 6 {
-				isSettled := !w.leader.isOpen() && w.leader.isRebuilt && w.leader.Good.is(w.stored)
+				g := pickOne(random, w.all...)
+				isShopSettled := g.leader.isRebuilt && g.leader.Good[shopLayer] == g.stored[shopLayer]
 				switch action := random.IntN(6); {
 				case action < 2:
-					w.write(shopLayer, "FLAG", fmt.Sprint(i))
+					g.write(shopLayer, fmt.Sprint("FLAG", i), "on")
 				case action == 2:
-					w.write(random.IntN(2), fmt.Sprint("B", i), "crash")
-				case action == 3 && isSettled:
+					g.write(random.IntN(2), fmt.Sprint("B", i), "crash")
+				case action == 3 && isShopSettled:
 					hasOverride = true
-					w.override("SWITCH", fmt.Sprint(i))
+					g.override(fmt.Sprint("SWITCH", i), "on")
 				case action == 4:
-					w.changeLeader()
+					g.changeLeader()
 				case action == 5 && kills == 0: // two losses are a rejection
 					kills++
 					w.sync.log.printf("(sync is killed)")
 					w.startProcess()
 				}
 				w.spend(time.Second << random.IntN(7))
-				if good := w.dataOf(w.leader.Good); slices.Contains(slices.Collect(maps.Values(good)), "crash") {
+				if good := g.dataOf(g.leader.Good); slices.Contains(slices.Collect(maps.Values(good)), "crash") {
 					t.Fatalf("%q has passed", good)
 				}
 			}
 			w.spend(time.Minute)
-			w.waitFor(rolloutComplete)
-			w.await("the end of the rollout", func() bool { return w.state() == stateRunning })
+			for _, g := range w.all {
+				g.waitFor(rolloutComplete)
+			}
+			isRolling := func(o *syncedObject) bool { return o.status.state != stateRunning }
+			w.await("the end of the rollout", func() bool { return !slices.ContainsFunc(w.sync.objects, isRolling) })
 			w.wantEverywhere(w.dataOf(w.stored))
 			if w.evictions > 0 && !hasOverride {
 				t.Errorf("got %d evictions without -now", w.evictions)
