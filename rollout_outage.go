@@ -7,7 +7,10 @@
 
 package main
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // crashMemory outlasts the usual pauses of a process manager between two starts.
 const crashMemory = 2 * time.Minute
@@ -18,8 +21,8 @@ type outageRecord struct {
 	IsRestarting bool   `json:"restarting,omitzero"` // the last crash is within crashMemory
 	Crashed      string `json:"crashed,omitzero"`    // the name of that instance
 
-	// Proof is for how many milliseconds a verdict must last to end the outage. It is 0 unless instances
-	// keep crashing after their verdict, as when they take long to give up on a database.
+	// Proof is for how many milliseconds a new instance must run after its verdict to count as up. It is 0
+	// unless instances keep crashing after theirs, as when they take long to give up on a database.
 	Proof int64 `json:"proof,omitzero"`
 }
 
@@ -31,8 +34,11 @@ func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 		g.noteCrash(m, now)
 	case in.Exit != "":
 		g.outageRecord = outageRecord{}
-	case in.Health != healthTrying:
-		m.judgedFor = max(in.Uptime-in.Since, 1)
+	case in.Health == healthTrying:
+		m.judgedAt = 0
+	default:
+		m.judgedAt = cmp.Or(m.judgedAt, in.Since, 1)
+		m.judgedFor = max(in.Uptime-m.judgedAt, 1)
 		if m.judgedFor > g.Proof {
 			m.hasStarted = true
 			g.outageRecord = outageRecord{}
@@ -43,20 +49,18 @@ func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 // noteCrash makes the group down if no other member is up. A group that has never passed anything must
 // crash twice, because once is often a mistyped command.
 func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
-	if g.find(isUp) != nil {
-		return
-	}
+	isFirst := g.crashedAt.IsZero() && !g.IsDown
 	isLoop := now.Sub(g.crashedAt) <= crashMemory
 	g.crashedAt = now
-	if !isLoop && !g.IsDown && g.basis().Good == nil {
+	if isLoop && m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2 {
+		g.Proof = max(g.Proof, m.judgedFor*3/2+2*checkInInterval.Milliseconds())
+	}
+	if g.find(isUp) != nil || isFirst && g.basis().Good == nil {
 		return
 	}
 	g.IsDown = true
 	g.IsRestarting = true
 	g.Crashed = m.name
-	if isLoop && m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2 {
-		g.Proof = max(g.Proof, m.judgedFor*3/2+2*checkInInterval.Milliseconds())
-	}
 }
 
 // isUp reports whether a member has had a verdict, and is at most restarting with other settings.

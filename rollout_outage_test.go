@@ -54,12 +54,11 @@ var outageTests = []decisionTest{
 		r.play("c", crash)
 		r.check(r.IsDown, "an outage")
 	}},
-	{"a group that has passed nothing is down only in a loop", "", func(r *rig) {
+	{"a group that has passed nothing is down from its second crash", "", func(r *rig) {
 		r.leave("a", exitFailed)
-		r.run(crashMemory)
-		r.leave("b", exitFailed)
+		r.run(2 * crashMemory)
 		r.check(!r.IsDown, "no outage")
-		r.leave("c", exitFailed)
+		r.leave("b", exitFailed)
 		r.check(r.IsDown, "an outage")
 	}},
 	{"instances that keep crashing after their verdict must outlive that", "a", func(r *rig) {
@@ -75,14 +74,70 @@ var outageTests = []decisionTest{
 		r.run(40 * time.Second)
 		r.want("settled complete: passed")
 	}},
-	{"an instance that was failing before its turn is not lost when it crashes", "a", func(r *rig) {
+	{"a failing probe just before the crash does not shorten that", "a", func(r *rig) {
+		r.leave("a", exitFailed)
+		r.pass("b")
+		r.run(20 * time.Second)
+		r.setHealth("b", healthFailing)
+		r.leave("b", exitFailed)
+		r.pass("c")
+		r.run(20 * time.Second)
+		r.check(r.IsDown, "an outage")
+	}},
+	{"instances that keep crashing at different times take the group down", "ab", func(r *rig) {
+		names := strings.Split("abcdefg", "")
+		for i, name := range names[2:] {
+			r.leave(names[i], exitFailed)
+			r.pass(name)
+			r.run(5 * time.Second)
+		}
+		r.check(r.IsDown, "an outage")
+	}},
+	{"one that keeps crashing beside a healthy one does not, and costs no write", "ab", func(r *rig) {
+		r.leave("b", exitFailed)
+		for _, name := range []string{"c", "d", "e"} {
+			r.pass(name)
+			r.run(5 * time.Second)
+			r.play(name, func(m *rigMember, _ int64) { m.setExit(exitFailed) })
+			r.send(name)
+			r.check(!r.IsDown && r.transition().outageRecord == outageRecord{}, "no outage")
+			r.leave(name, exitFailed)
+		}
+	}},
+	{"the crash of the last instance, which was failing before its turn, is no loss", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
 		r.take("a")
 		r.leave("a", exitFailed)
 		r.check(r.Losses == 0 && r.cause == causeDown, "no loss")
 	}},
-	{"it is lost if it disappears, which the change may have caused", "a", func(r *rig) {
+	{"if others remain, it pauses the rollout, and never counts against the change", "abc", func(r *rig) {
+		r.ail("abc")
+		r.change()
+		r.take("a")
+		r.leave("a", exitFailed)
+		r.want("lost paused: waiting waiting")
+		r.ail("d")
+		r.take("d")
+		r.leave("d", exitFailed)
+		r.want("lost paused: waiting waiting")
+		r.check(r.Culprit == nil && r.outcome(0, 2, 0) == changeInconclusive, "no reason for a rollback")
+		r.leave("b", exitFailed)
+		r.leave("c", exitFailed)
+		r.check(r.cause == causeDown, "the cause down")
+	}},
+	{"a correction ends that pause, and another write does not", "ab", func(r *rig) {
+		r.ail("ab")
+		r.change()
+		r.take("a")
+		r.leave("a", exitFailed)
+		r.change()
+		r.want("lost paused: waiting")
+		r.write(storeFacts{corrects: true})
+		r.run(quietPeriod)
+		r.want("canary in-progress: waiting*")
+	}},
+	{"a failing instance is lost if it disappears, which the change may have caused", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
 		r.take("a")
