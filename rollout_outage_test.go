@@ -137,6 +137,15 @@ var outageTests = []decisionTest{
 		r.run(quietPeriod)
 		r.want("canary in-progress: waiting*")
 	}},
+	{"after the loss of a healthy instance, only a correction of the culprit does", "ab", func(r *rig) {
+		r.change()
+		r.take("a")
+		r.leave("a", exitFailed)
+		r.change()
+		r.write(storeFacts{corrects: true})
+		r.run(quietPeriod)
+		r.want("lost paused: waiting")
+	}},
 	{"a failing instance is lost if it disappears, which the change may have caused", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
