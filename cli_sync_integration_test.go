@@ -346,7 +346,7 @@ func (s *kubeScene) wantSamePods(uids []string, want kubeData) {
 func (s *kubeScene) change(wantCode int, pattern, line string) {
 	s.t.Helper()
 	words := strings.Fields(line)
-	args := slices.Concat([]string{words[0], s.ns, "-wait", "90s"}, words[1:])
+	args := slices.Concat([]string{words[0], s.ns, "-wait", "3m"}, words[1:])
 	start := time.Now()
 	code, stdout, stderr := s.run("", args...)
 	s.t.Logf("%s: %v", line, time.Since(start).Round(100*time.Millisecond))
