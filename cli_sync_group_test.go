@@ -470,17 +470,42 @@ func TestSyncRollingAfterCrashingOverride(t *testing.T) {
 	}
 }
 
-// TestSyncRollingOverrideBesideBrokenWorkload checks that the crashes of another workload do not make a
-// crashing override the data that a healthy one returns to.
+// TestSyncRollingOverrideBesideBrokenWorkload checks that the crashes of another workload do not affect
+// what a healthy one returns to: the kill switch, and not the crashing override after it.
 func TestSyncRollingOverrideBesideBrokenWorkload(t *testing.T) {
 	t.Parallel()
 	groupTest(t, []string{webPath, workerPath}, func(w *groupWorld) {
 		w.setImage(workerPath, "broken")
 		w.put(webPath, "spec: {strategy: {type: Recreate}}") // its pods then crash later
 		w.spend(5 * time.Minute)
+		w.override("SWITCH", "on")
+		w.spend(5 * time.Minute)
 		w.override("A", "crash")
 		w.await("a restore", func() bool { return w.change.rejected != "" })
-		w.wantData(kubeData{"A": "1", "C": "1"})
+		w.wantData(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+	})
+}
+
+// TestSyncRollingRepairBesideOverride checks that an override holds up no ordinary repair: neither one
+// that follows it, nor one that has just ended an outage.
+func TestSyncRollingRepairBesideOverride(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.put(webPath, "spec: {progressDeadlineSeconds: 600}")
+		w.override("A", "hang")
+		w.spend(20 * time.Second)
+		w.write(shopLayer, "A", "1")
+		w.spend(time.Minute)
+		w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+	})
+	pairTest(t, func(w, other *groupWorld) {
+		w.beginOutage()
+		other.write(shopLayer, "SWITCH", "on")
+		w.await("ready pods", func() bool { return w.readyPods() == 4 })
+		w.spend(2 * time.Second)
+		w.override("A", "2")
+		w.spendUp(5 * time.Minute)
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
 	})
 }
 

@@ -50,8 +50,11 @@ func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 // crash twice, because once is often a mistyped command.
 func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
 	isFirst := g.crashedAt.IsZero() && !g.IsDown
-	isLoop := now.Sub(g.crashedAt) <= crashMemory
+	if now.Sub(g.crashedAt) > crashMemory {
+		g.firstCrashAt = now
+	}
 	g.crashedAt = now
+	isLoop := m.startedAt.After(g.firstCrashAt)
 	if isLoop && m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2 {
 		g.Proof = max(g.Proof, m.judgedFor*3/2+2*checkInInterval.Milliseconds())
 	}

@@ -93,6 +93,13 @@ var outageTests = []decisionTest{
 		}
 		r.check(r.IsDown, "an outage")
 	}},
+	{"instances that crash once, together, are no loop", "", func(r *rig) {
+		r.pass("ab")
+		r.run(20 * time.Second)
+		r.leave("ab", exitFailed)
+		r.pass("c")
+		r.check(!r.IsDown, "no outage")
+	}},
 	{"one that keeps crashing beside a healthy one does not, and costs no write", "ab", func(r *rig) {
 		r.leave("b", exitFailed)
 		for _, name := range []string{"c", "d", "e"} {
@@ -125,6 +132,17 @@ var outageTests = []decisionTest{
 		r.leave("b", exitFailed)
 		r.leave("c", exitFailed)
 		r.check(r.cause == causeDown, "the cause down")
+	}},
+	{"the end of the outage ends that pause, and the next loss is the first", "abc", func(r *rig) {
+		r.ail("abc")
+		r.change()
+		r.take("a")
+		r.leave("a", exitFailed)
+		r.pass("bc")
+		r.want("canary in-progress: waiting* waiting")
+		r.take("b")
+		r.leave("b", exitFailed)
+		r.want("lost paused: waiting")
 	}},
 	{"a correction ends that pause, and another write does not", "ab", func(r *rig) {
 		r.ail("ab")
