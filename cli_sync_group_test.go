@@ -301,6 +301,25 @@ func TestSyncRollingRollsBack(t *testing.T) {
 	}
 }
 
+// TestSyncRollingChangeDuringRecovery checks that both objects of a workload have their bad changes rolled
+// back, if the second one comes while a new process is returning the first to its last good settings.
+func TestSyncRollingChangeDuringRecovery(t *testing.T) {
+	t.Parallel()
+	for delay := 4 * time.Second; delay < 30*time.Second; delay += 5 * time.Second {
+		for _, warmUp := range []time.Duration{0, 2 * probationPeriod} {
+			pairTest(t, func(w, other *groupWorld) {
+				w.spend(time.Minute)
+				w.warmUp = warmUp
+				other.write(shopLayer, "M", "crash")
+				w.spend(delay)
+				w.startProcess()
+				w.write(shopLayer, "A", "crash")
+				w.await("two rollbacks", func() bool { return w.rollbacks > 0 && other.rollbacks > 0 })
+			})
+		}
+	}
+}
+
 // TestSyncRollingRefusal checks that a change which is never written is rolled back too.
 func TestSyncRollingRefusal(t *testing.T) {
 	t.Parallel()
@@ -532,8 +551,25 @@ func TestSyncRollingOverrideDuringTrial(t *testing.T) {
 	}
 }
 
-// TestSyncRollingOverrideBesideChange checks the same for a change to another object of the workload,
-// which is written shortly before the override, or before it in an outage.
+// TestSyncRollingWriteAfterOverride checks that a bad write is rolled back if it comes while the pods are
+// starting for an override.
+func TestSyncRollingWriteAfterOverride(t *testing.T) {
+	t.Parallel()
+	for i := range 2 {
+		pairTest(t, func(w, _ *groupWorld) {
+			w.beginOutage()
+			w.warmUp = 3 * probationPeriod
+			w.writeNow("SWITCH", "on")
+			w.all[i].write(commonLayer, "B", "crash")
+			w.await("a rollback", func() bool { return w.all[i].rollbacks > 0 })
+			w.spend(5 * time.Minute)
+			w.wantEverywhere(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+		})
+	}
+}
+
+// TestSyncRollingOverrideBesideChange checks that an override delivers no unfinished change of another
+// object of the workload, with and without an outage.
 func TestSyncRollingOverrideBesideChange(t *testing.T) {
 	t.Parallel()
 	wantEnd := func(w, other *groupWorld) {
