@@ -1458,13 +1458,20 @@ func TestKubernetesCertificate(t *testing.T) {
 // the data even if the rollout of the last restore has not ended.
 func TestSyncRestartAfterRestore(t *testing.T) {
 	t.Parallel()
-	syncTest(t, "secret/web shop", func(w *syncWorld) {
-		w.deploy(webPath)
-		w.set("A=crash")
-		w.wantOutcome(webCrashed)
-		w.run(3 * time.Second)
-		w.restart()
-		w.run(5 * time.Minute)
-		w.wantData(kubeData{"A": "1"})
-	})
+	for seconds := range 5 {
+		for _, isPrompt := range []bool{false, true} {
+			syncTest(t, "secret/web shop", func(w *syncWorld) {
+				w.deploy(webPath)
+				w.set("A=crash")
+				w.until("a restore", func() bool { return w.change.rejected != "" && w.api.data(w.object)["A"] == "1" })
+				w.run(time.Duration(seconds) * time.Second)
+				w.restart()
+				if isPrompt { // the controller has yet to delete the crashing pod
+					w.pass()
+				}
+				w.run(5 * time.Minute)
+				w.wantData(kubeData{"A": "1"})
+			})
+		}
+	}
 }
