@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -682,5 +683,53 @@ func TestConcurrentBatchedUndo(t *testing.T) {
 	code, _, stderr := newShell(t, adminKey, proxy).run("", "undo", past, "-y")
 	if got := n.get(t, ns, "z").Value; code != 1 || got != "concurrent" || !strings.Contains(stderr, "batch 2 of 2") {
 		t.Errorf("got exit code %d, %q and the value %q; want the second batch to fail", code, stderr, got)
+	}
+}
+
+// TestLongPaste checks that no command stores a line that the terminal has cut.
+func TestLongPaste(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	s.mustRun("set", "long-paste", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
+	paste := func(text string, args ...string) (code int, out string) {
+		var typing sync.WaitGroup
+		defer typing.Wait()
+		ptmx, tty := openTerminal(t)
+		defer ptmx.Close()
+		defer tty.Close()
+		go io.Copy(io.Discard, ptmx)
+		typing.Go(func() { ptmx.WriteString(text) })
+		cmd := s.command(args...)
+		cmd.Stdin = tty
+		output, _ := cmd.CombinedOutput()
+		return cmd.ProcessState.ExitCode(), string(output)
+	}
+
+	long := strings.Repeat("k", 6000)
+	const erase, endOfFile = "\x7f", "\x04"
+	for _, tc := range []struct{ line, typed string }{
+		{"set long-paste -secret A", long + "\n"},
+		{"set long-paste -secret A", long + erase + erase + "\n"},
+		{"set long-paste -f A=/dev/stdin", long + "\n" + endOfFile},
+		{"import long-paste - -format env", "B=1\nA=" + long + "\n" + endOfFile},
+		{"login " + n.url, long + "\n"},
+	} {
+		if code, out := paste(tc.typed, strings.Fields(tc.line)...); code == 0 || !strings.Contains(out, "<FILE") {
+			t.Errorf("%s: got exit code %d, %.200q; want a refusal that recommends a file", tc.line, code, out)
+		}
+	}
+	if entries := n.entriesByKey(t, "long-paste"); len(entries) != 1 {
+		t.Errorf("got %d keys, want only the recipients", len(entries))
+	}
+
+	if code, out := paste(long[:4000]+"\n", "set", "long-paste", "-secret", "A"); code != 0 {
+		t.Errorf("4,000 bytes: got exit code %d, %q", code, out)
+	}
+	s.wantExit(0, long, "set long-paste -secret B")
+	for key, want := range map[string]int{"A": 4000, "B": 6000} {
+		if got := s.mustRun("get", "long-paste", key); strings.TrimSpace(got) != long[:want] {
+			t.Errorf("%s has %d bytes, want %d", key, len(got), want)
+		}
 	}
 }

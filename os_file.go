@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"errors"
@@ -14,6 +15,8 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+
+	"golang.org/x/term"
 )
 
 // fileOptions select how a file is replaced. The zero value suits a file that the user named: it
@@ -340,7 +343,26 @@ func readInput(r io.Reader, source string) ([]byte, error) {
 	if len(b) > maxInput {
 		return nil, inputTooLarge(source)
 	}
+	if f, ok := r.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		err = cmp.Or(err, checkTypedLines(b))
+	}
 	return b, err
+}
+
+// checkTypedLines refuses input from a terminal that may have been cut. A terminal discards the end
+// of a long line without an error: Linux after 4,095 bytes, and macOS after 1,023. The limits leave
+// room for a few erased characters.
+func checkTypedLines(input []byte) error {
+	limit := 4000
+	if runtime.GOOS == "darwin" {
+		limit = 1000
+	}
+	for line := range bytes.SplitSeq(input, []byte{'\n'}) {
+		if len(line) > limit {
+			return fmt.Errorf("a terminal may cut a line of more than %d bytes; redirect the input from a file with <FILE", limit)
+		}
+	}
+	return nil
 }
 
 // readArgumentFile is readInputFile for a file that the user named on the command line.
