@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"flag"
@@ -55,11 +56,35 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 		if header, err = verifyBackup(io.TeeReader(backup, f), io.Discard); err != nil {
 			return fmt.Errorf("%w; %s is unchanged", err, name)
 		}
-		return nil
+		return checkNotNewer(name, header.revision)
 	})
 	if err != nil {
 		return err
 	}
 	fmt.Printf("revision %d is in %s\n", header.revision, name)
 	return nil
+}
+
+// checkNotNewer returns an error if a file is a valid backup of a later revision. A server that has
+// lost its data starts again at revision 0, and its backup must not replace the one that can restore
+// it.
+func checkNotNewer(name string, revision uint64) error {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil // usually, this is the first backup
+	}
+	defer f.Close()
+	old, err := readBackupHeader(bufio.NewReader(f))
+	if err != nil || old.revision <= revision {
+		return nil
+	}
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	if _, err := verifyBackup(f, io.Discard); err != nil {
+		return nil
+	}
+	return fmt.Errorf("not replacing %s, which has revision %d, with a backup of revision %d; if the server has lost its data, "+
+		`restore that file with "confman -restore"; if the cluster is meant to be new or older, move the file away`,
+		name, old.revision, revision)
 }

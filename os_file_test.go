@@ -19,10 +19,10 @@ import (
 // TestOverlappingBackups runs one backup while another to the same file is half done.
 func TestOverlappingBackups(t *testing.T) {
 	t.Parallel()
-	newBackup := func(revision int) string {
-		state := strings.Repeat(fmt.Sprint(revision), 1<<16)
-		return fmt.Sprintf("confman-backup 1 revision=%d hash=%064x size=%d sha256=%x\n%s",
-			revision, revision, len(state), sha256.Sum256([]byte(state)), state)
+	newBackup := func(n int) string {
+		state := strings.Repeat(fmt.Sprint(n), 1<<16)
+		return fmt.Sprintf("confman-backup 1 revision=1 hash=%064x size=%d sha256=%x\n%s",
+			n, len(state), sha256.Sum256([]byte(state)), state)
 	}
 	var requests atomic.Int32
 	resume := make(chan struct{})

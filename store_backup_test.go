@@ -415,3 +415,30 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 		t.Errorf("got %v, want the original value", resp)
 	}
 }
+
+// TestBackupKeepsNewerFile backs up a server that has started without its data.
+func TestBackupKeepsNewerFile(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	n.put(t, "app", "A", "1")
+	s.mustRun("backup", "daily")
+	s.mustRun("backup", "daily") // the same revision
+	n.put(t, "app", "A", "2")
+	s.mustRun("backup", "daily")
+	good := text(t, filepath.Join(s.dir, "daily"))
+	if err := os.Symlink("daily", filepath.Join(s.dir, "link")); err != nil {
+		t.Fatal(err)
+	}
+
+	s.env = append(s.env, "CONFMAN_URL="+startCluster(t, 1).nodes[0].url)
+	s.mustFail(1, "-restore", "backup", "daily")
+	s.mustFail(1, "-restore", "backup", "-stale", "daily")
+	s.mustFail(1, "-restore", "backup", "link")
+	if text(t, filepath.Join(s.dir, "daily")) != good || len(globIn(s.dir, ".daily*")) > 0 {
+		t.Error("the backup has changed, or the download remains")
+	}
+
+	s.writeText("daily", good[:len(good)-1]) // cannot be restored
+	s.wantExit(0, "", "backup daily", "revision 0")
+}
