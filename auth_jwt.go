@@ -110,6 +110,9 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 			if i.hasJWKSFile() {
 				return nil, errUnavailable.errorf("cannot read the JWKS of issuer %s from %s; ask an admin to fix the file", i.Name, i.PublicKeys)
 			}
+			if err := i.refusedDowngrade(); err != nil {
+				return nil, errUnavailable.quotef("%v", err)
+			}
 			return nil, errUnavailable.errorf("cannot fetch the JWKS of issuer %s; try again", i.Name)
 		}
 		var reasons []string
@@ -391,16 +394,16 @@ type tokenIssuer struct {
 	endpoints    endpointCache
 	acceptedPost atomic.Bool // the latest successful code exchange used client_secret_post
 
-	mu          sync.Mutex // guards the fields below
-	lastFetch   time.Time  // when the last attempt started
-	fetchFailed bool
-	fetchDone   chan struct{} // closed when the fetch in progress ends; nil if there is none
+	mu        sync.Mutex    // guards the fields below
+	lastFetch time.Time     // when the last attempt started
+	fetchErr  error         // of the last attempt
+	fetchDone chan struct{} // closed when the fetch in progress ends; nil if there is none
 }
 
 func (i *tokenIssuer) refreshInterval() time.Duration {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.fetchFailed {
+	if i.fetchErr != nil {
 		return jwksRetryInterval
 	}
 	return jwksRefreshInterval
@@ -410,7 +413,14 @@ func (i *tokenIssuer) refreshInterval() time.Duration {
 func (i *tokenIssuer) jwksStale() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.fetchFailed || i.jwks.Load() == nil
+	return i.fetchErr != nil || i.jwks.Load() == nil
+}
+
+// refusedDowngrade returns the downgradeError that ended the last fetch, or nil.
+func (i *tokenIssuer) refusedDowngrade() error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return asDowngrade(i.fetchErr)
 }
 
 // isUp reports whether the latest attempt to read the JWKS found a usable key.
@@ -442,13 +452,13 @@ func (i *tokenIssuer) runRefresh(done chan struct{}) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.fetchDone = nil
-	if err != nil && !i.fetchFailed {
+	if err != nil && i.fetchErr == nil {
 		i.log.Warn("cannot fetch JWKS; keeping the previous keys", "issuer", i.Name, "error", err)
 	}
-	if err == nil && i.fetchFailed {
+	if err == nil && i.fetchErr != nil {
 		i.log.Info("JWKS fetch recovered", "issuer", i.Name)
 	}
-	i.fetchFailed = err != nil
+	i.fetchErr = err
 }
 
 // fetchJWKS downloads the issuer's JWKS, starts using it, and caches it on disk.
@@ -461,7 +471,7 @@ func (i *tokenIssuer) fetchJWKS() error {
 		i.jwksURI, i.discoveredAt = doc.JWKSURI, time.Now()
 	}
 	source := cmp.Or(i.PublicKeys, i.jwksURI)
-	body, err := readFileOrURL(source)
+	body, err := i.readFileOrURL(source)
 	if err != nil {
 		i.discoveredAt = time.Time{} // the JWKS may have moved, so repeat discovery
 		return err
@@ -500,7 +510,7 @@ type oidcDiscovery struct {
 // discover fetches and validates the issuer's OIDC discovery document.
 func (i issuerConfig) discover() (doc oidcDiscovery, err error) {
 	docURL := strings.TrimRight(i.Url, "/") + "/.well-known/openid-configuration"
-	body, err := httpGet(context.Background(), docURL, "")
+	body, err := i.httpGet(context.Background(), docURL, "")
 	if err != nil {
 		return doc, err
 	}
@@ -513,7 +523,10 @@ func (i issuerConfig) discover() (doc oidcDiscovery, err error) {
 	if !isHTTPURL(doc.JWKSURI) {
 		return doc, fmt.Errorf("%s has no valid jwks_uri", docURL)
 	}
-	return doc, nil
+	if i.PublicKeys != "" {
+		return doc, nil
+	}
+	return doc, i.checkDowngrade("jwks_uri", i.Url, doc.JWKSURI)
 }
 
 // cachedJWKS is the format of tokenIssuer.cacheFile. URL and PublicKeys record the configuration
@@ -640,15 +653,68 @@ func normalizeJWK(fields tokenClaims) jsontext.Value {
 	return b
 }
 
-func readFileOrURL(source string) ([]byte, error) {
+// A downgradeError refuses an HTTP address that an issuer has given over HTTPS. Anyone on the network
+// path could replace its public keys there, or read the client secret and the tokens.
+type downgradeError struct {
+	issuer string
+	what   string // a field of the discovery document, or "redirect"
+	host   string
+}
+
+func (e *downgradeError) Error() string {
+	return fmt.Sprintf("the %s of issuer %s leads from HTTPS to http://%s; "+
+		"ask an admin to give the issuer its public https address, or to have its proxy send X-Forwarded-Proto",
+		e.what, e.issuer, truncate(e.host, 200))
+}
+
+// asDowngrade returns the downgradeError that err wraps, or nil.
+func asDowngrade(err error) error {
+	if e, ok := errors.AsType[*downgradeError](err); ok {
+		return e
+	}
+	return nil
+}
+
+// checkDowngrade refuses to go from an HTTPS URL to an HTTP one. An admin who has set PublicKeys to
+// an HTTP URL trusts the network already, and is warned at startup.
+func (i issuerConfig) checkDowngrade(what, from, to string) error {
+	if urlScheme(from) != "https" || urlScheme(to) != "http" || urlScheme(i.PublicKeys) == "http" {
+		return nil
+	}
+	target, _ := url.Parse(to) // it has a scheme
+	return &downgradeError{i.Name, what, target.Host}
+}
+
+// urlScheme returns the lowercase scheme of a URL, or "".
+func urlScheme(s string) string {
+	u, err := url.Parse(s)
+	if err != nil {
+		return ""
+	}
+	return u.Scheme
+}
+
+// httpClient returns the client for every request to the issuer.
+func (i issuerConfig) httpClient() *http.Client {
+	const maxRedirects = 10
+	checkRedirect := func(next *http.Request, via []*http.Request) error {
+		if len(via) >= maxRedirects {
+			return errors.New("too many redirects")
+		}
+		return i.checkDowngrade("redirect", via[0].URL.String(), next.URL.String())
+	}
+	return &http.Client{Timeout: 5 * time.Second, CheckRedirect: checkRedirect}
+}
+
+func (i issuerConfig) readFileOrURL(source string) ([]byte, error) {
 	if !isHTTPURL(source) {
 		return readInputFile(source)
 	}
-	return httpGet(context.Background(), source, "")
+	return i.httpGet(context.Background(), source, "")
 }
 
 // httpGet returns up to 1 MiB of the response body. If token is set, it is sent as a bearer token.
-func httpGet(ctx context.Context, target, token string) ([]byte, error) {
+func (i issuerConfig) httpGet(ctx context.Context, target, token string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
 		return nil, err
@@ -656,8 +722,7 @@ func httpGet(ctx context.Context, target, token string) ([]byte, error) {
 	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
-	client := http.Client{Timeout: 5 * time.Second}
-	resp, err := client.Do(req)
+	resp, err := i.httpClient().Do(req)
 	if err != nil {
 		return nil, err
 	}

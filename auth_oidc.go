@@ -109,6 +109,11 @@ func (a *authenticator) loginCallback(c *request) error {
 	if err != nil {
 		return err
 	}
+	// Another provider's code must not be sent to this one's token endpoint (RFC 9207).
+	if iss := c.query.Get("iss"); c.query.Has("iss") && !i.matchesIssuer(iss) {
+		return errForbidden.quotef("this login was started with %s, but the response is from the issuer %q; sign in again",
+			i.Name, truncate(iss, 200))
+	}
 	if reason := c.query.Get("error"); reason != "" {
 		return errForbidden.quotef("%s rejected the login: %s",
 			i.Name, truncate(reason+" "+c.query.Get("error_description"), 300))
@@ -348,16 +353,37 @@ func (i *tokenIssuer) loginEndpoints() (oidcDiscovery, error) {
 	if !cache.fetchedAt.IsZero() && time.Since(cache.fetchedAt) < ttl {
 		return cache.doc, cache.err
 	}
-	cache.doc, cache.err = i.discover()
-	if cache.err == nil && !(isHTTPURL(cache.doc.AuthURL) && isHTTPURL(cache.doc.TokenURL)) {
-		cache.err = errors.New("discovery document lacks authorization_endpoint or token_endpoint")
-	}
+	cache.doc, cache.err = i.discoverLogin()
 	cache.fetchedAt = time.Now()
 	if cache.err != nil {
 		i.log.Warn("OIDC discovery failed; SSO is unavailable", "issuer", i.Name, "error", cache.err)
-		cache.err = errUnavailable.errorf("cannot reach identity provider %s; try again or use an API key", i.Name)
+		cache.err = i.unavailable(cache.err, "try again or use an API key")
 	}
 	return cache.doc, cache.err
+}
+
+// discoverLogin is discover for an issuer that offers SSO.
+func (i issuerConfig) discoverLogin() (oidcDiscovery, error) {
+	doc, err := i.discover()
+	if err != nil {
+		return doc, err
+	}
+	if !isHTTPURL(doc.AuthURL) || !isHTTPURL(doc.TokenURL) {
+		return doc, errors.New("discovery document lacks authorization_endpoint or token_endpoint")
+	}
+	if err := i.checkDowngrade("authorization_endpoint", i.Url, doc.AuthURL); err != nil {
+		return doc, err
+	}
+	return doc, i.checkDowngrade("token_endpoint", i.Url, doc.TokenURL)
+}
+
+// unavailable returns the 503 for a request to the provider that has failed with err. Only a
+// downgrade is explained, because no retry cures it.
+func (i issuerConfig) unavailable(err error, advice string) error {
+	if downgrade := asDowngrade(err); downgrade != nil {
+		return errUnavailable.quotef("%v", downgrade)
+	}
+	return errUnavailable.errorf("cannot reach identity provider %s; %s", i.Name, advice)
 }
 
 // oauthConfig returns this cluster's OAuth client configuration for a provider.
@@ -401,8 +427,8 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	if err != nil {
 		return nil, err
 	}
-	errUnreachable := errUnavailable.errorf("cannot reach identity provider %s; sign in again in a moment", i.Name)
-	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
+	const retryAdvice = "sign in again in a moment"
+	ctx = context.WithValue(ctx, oauth2.HTTPClient, i.httpClient())
 	client := s.oauthConfig(i, endpoints)
 	styles := i.authStyles(endpoints)
 	if state.AuthStyle != 0 {
@@ -415,7 +441,7 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 		// The error includes the entire response body.
 		i.log.Warn("OIDC code exchange failed", "issuer", i.Name, "basicAuth", sentBasic, "error", truncate(err.Error(), 300))
 		if isIssuerOutage(err) {
-			return nil, errUnreachable
+			return nil, i.unavailable(err, retryAdvice)
 		}
 		// Not every provider reports credentials in the wrong place as invalid_client.
 		if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.ErrorCode != "invalid_grant" && len(styles) > 1 {
@@ -433,24 +459,33 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	wanted = slices.Concat(wanted, slices.Collect(maps.Keys(i.Claims)), []string{cmp.Or(i.Actor, "email")})
 	isMissing := func(name string) bool { return claims.values(name) == nil }
 	incomplete := isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)
-	userinfoDown := false
+	var userinfoErr error
 	if endpoints.UserinfoURL != "" && incomplete {
 		var userinfo tokenClaims // Okta, for example, reports groups only here
-		body, err := httpGet(ctx, endpoints.UserinfoURL, tokens.AccessToken)
-		if err == nil {
-			err = json.Unmarshal(body, &userinfo)
+		userinfo, userinfoErr = i.fetchUserinfo(ctx, endpoints.UserinfoURL, tokens.AccessToken)
+		if userinfoErr != nil { // not fatal: some providers serve userinfo only to their own services
+			i.log.Warn("OIDC userinfo request failed; using the ID token only", "issuer", i.Name, "error", userinfoErr)
 		}
-		if err != nil { // not fatal: some providers serve userinfo only to their own services
-			i.log.Warn("OIDC userinfo request failed; using the ID token only", "issuer", i.Name, "error", err)
-		}
-		userinfoDown = isIssuerOutage(err)
 		claims.mergeUserinfo(userinfo)
 	}
 	claims.dropUntrustedEmail(i.issuerConfig)
-	if userinfoDown && slices.ContainsFunc(wanted, isMissing) {
-		return nil, errUnreachable
+	wasNotAsked := isIssuerOutage(userinfoErr) || asDowngrade(userinfoErr) != nil
+	if wasNotAsked && slices.ContainsFunc(wanted, isMissing) {
+		return nil, i.unavailable(userinfoErr, retryAdvice)
 	}
 	return claims, nil
+}
+
+func (i issuerConfig) fetchUserinfo(ctx context.Context, endpoint, accessToken string) (userinfo tokenClaims, err error) {
+	if err := i.checkDowngrade("userinfo_endpoint", i.Url, endpoint); err != nil {
+		return nil, err
+	}
+	body, err := i.httpGet(ctx, endpoint, accessToken)
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(body, &userinfo)
+	return userinfo, err
 }
 
 // isIssuerOutage reports whether a request failed in transit, or because the issuer is overloaded or
@@ -478,6 +513,9 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 		if reason := i.explainUnknownKey(token); reason != "" {
 			return nil, errForbidden.quotef("%s", reason)
 		}
+		if err := i.refusedDowngrade(); err != nil {
+			return nil, errUnavailable.quotef("%v", err)
+		}
 		return nil, errUnavailable.errorf("the signing key of %s is not in its cached JWKS; sign in again in a moment", i.Name)
 	}
 	claims, err := parseTokenClaims(token.UnsafePayloadWithoutVerification()) // verified above
@@ -489,7 +527,8 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 	}
 	isOurs := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId) &&
 		claims.value("nonce") == nonce
-	if !isOurs || claims.value("sub") == "" {
+	isForOtherClient := claims.values("azp") != nil && claims.value("azp") != i.ClientId
+	if !isOurs || isForOtherClient || claims.value("sub") == "" {
 		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
 	}
 	return claims, nil

@@ -58,7 +58,7 @@ func startZitadelCluster(tb testing.TB) (c *cluster, address string) {
 func TestZitadelLogin(t *testing.T) {
 	t.Parallel()
 	c, address := startZitadelCluster(t)
-	v := ssoClient{t, address}
+	v := ssoClient{tb: t, baseURL: address}
 	_, msg := v.login("zitadel", "ana")
 	if !strings.Contains(msg, "no API key matches") {
 		t.Errorf("got %s, want a refusal", msg)

@@ -15,6 +15,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -180,13 +181,15 @@ func startSSOCluster(tb testing.TB, startFirst func(address string) map[string]a
 type ssoClient struct {
 	tb      testing.TB
 	baseURL string
+
+	transport http.RoundTripper // nil for the default
 }
 
 // signIn follows a login link. It returns the parameters that the final redirect passes to the web
 // UI, or else the text of the error page.
 func (c ssoClient) signIn(link, user string) (params url.Values, errorPage string) {
 	c.tb.Helper()
-	browser := &http.Client{CheckRedirect: func(r *http.Request, _ []*http.Request) error {
+	browser := &http.Client{Transport: c.transport, CheckRedirect: func(r *http.Request, _ []*http.Request) error {
 		if r.URL.Fragment != "" {
 			return http.ErrUseLastResponse
 		}
@@ -271,7 +274,7 @@ func TestOIDCLogin(t *testing.T) {
 	c, address, acme := startSSOCluster(t, func(string) map[string]any {
 		return map[string]any{"Name": "corp", "Url": corp.url, "ClientId": "client", "ClientSecret": "secret"}
 	}, withAPIKey("cm_test_tom_Rw7kYp3dLx9mHs", "tom@acme.com", "reader"))
-	v := ssoClient{t, address}
+	v := ssoClient{tb: t, baseURL: address}
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, "shop", "k", "v")
 	runKey := func(args string) {
@@ -656,4 +659,131 @@ func TestLoginBodyLimits(t *testing.T) {
 			t.Errorf("oversized body: got %d, want 413", s)
 		}
 	})
+}
+
+// TestLoginFromOtherParty checks the callback's iss and the ID token's azp, which are both optional.
+func TestLoginFromOtherParty(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	browser := &http.Client{CheckRedirect: func(r *http.Request, _ []*http.Request) error {
+		if r.URL.Path == callbackPath {
+			return http.ErrUseLastResponse
+		}
+		return nil
+	}}
+	for _, tc := range []struct {
+		iss       []string
+		azp       string
+		exchanges int
+		isValid   bool
+	}{
+		{nil, "", 1, true},
+		{[]string{f.provider.url + "/"}, `, "azp": "client"`, 1, true},
+		{[]string{"https://other.example"}, "", 0, false},
+		{[]string{""}, "", 0, false},
+		{nil, `, "azp": "other", "aud": ["client", "other"]`, 1, false},
+	} {
+		f.provider.setClaims(`{"sub": "1", "email": "ana@acme.com", "email_verified": true, "groups": ["dev"]`+tc.azp+`}`, "")
+		resp, err := browser.Get(f.baseURL + "/login?challenge=" + pkceChallenge("mine"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		callback, _ := resp.Location()
+		query := callback.Query()
+		query["iss"] = tc.iss
+		callback.RawQuery = query.Encode()
+		_, msg := f.signIn(callback.String(), "")
+
+		f.provider.mu.Lock()
+		if exchanges := f.provider.exchanges[query.Get("code")]; (msg == "") != tc.isValid || exchanges != tc.exchanges {
+			t.Errorf("%+v: got %d code exchanges and the message %q", tc, exchanges, msg)
+		}
+		f.provider.mu.Unlock()
+	}
+
+	// For a workload, azp is whoever has requested the token.
+	token := f.provider.sign(`{"sub": "1", "groups": ["dev"], "azp": "other"}`, "aud", f.baseURL)
+	f.want("a token", token, "dev")
+}
+
+// TestIssuerDowngrade has an HTTPS provider send a node to HTTP for one endpoint at a time, in its
+// discovery document or by a redirect.
+func TestIssuerDowngrade(t *testing.T) {
+	t.Parallel()
+	p := &fakeProvider{fakeIssuer: newFakeIssuer(t), exchanges: map[string]int{}}
+	plainURL, plainRequests := newCountingServer(t, p.ServeHTTP)
+	var listed, redirected atomic.Value // the path of an endpoint
+	secure := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == redirected.Load() {
+			http.Redirect(w, r, plainURL+r.URL.Path, http.StatusTemporaryRedirect)
+			return
+		}
+		path, _ := listed.Load().(string)
+		if path == "" || !strings.HasPrefix(r.URL.Path, "/.well-known/") {
+			p.ServeHTTP(w, r)
+			return
+		}
+		doc := httptest.NewRecorder()
+		p.ServeHTTP(doc, r)
+		io.WriteString(w, strings.Replace(doc.Body.String(), p.url+path, plainURL+path, 1))
+	}))
+	defer secure.Close()
+	p.url = secure.URL
+	p.setClaims(`{"sub": "1", "email": "ana@acme.com", "email_verified": true}`, `{"sub": "1", "groups": ["dev"]}`)
+
+	f := &sessionFixture{t: t, provider: p, c: newCluster(t, 1)}
+	n := f.c.nodes[0]
+	roots := filepath.Join(t.TempDir(), "roots.crt")
+	writeFile(t, roots, encodeCertificates(secure.Certificate()))
+	n.env = append(n.env, "SSL_CERT_FILE="+roots)
+	f.start()
+	f.transport = secure.Client().Transport
+
+	// use sets the fault, and makes the node forget what it has fetched.
+	use := func(listedPath, redirectedPath, publicKeys string) {
+		listed.Store(listedPath)
+		redirected.Store(redirectedPath)
+		p.rotate(listedPath + redirectedPath + publicKeys)
+		f.setIssuer("PublicKeys", publicKeys)
+	}
+	token := func() string { return p.sign(`{"sub": "1", "groups": ["dev"]}`, "aud", f.baseURL) }
+	faults := []struct{ listed, redirected, cause string }{
+		{"/keys", "", "jwks_uri"},
+		{"/authorize", "", "authorization_endpoint"},
+		{"/token", "", "token_endpoint"},
+		{"/userinfo", "", "userinfo_endpoint"},
+		{"", "/.well-known/openid-configuration", "redirect"},
+		{"", "/keys", "redirect"},
+		{"", "/token", "redirect"},
+		{"", "/userinfo", "redirect"},
+	}
+	for _, fault := range faults {
+		use(fault.listed, fault.redirected, "")
+		if _, msg := f.login("acme", ""); !strings.Contains(msg, fault.cause) || !strings.Contains(msg, plainURL) {
+			t.Errorf("%+v: got the message %q", fault, msg)
+		}
+		resp, err := do("GET", f.baseURL+"/api/v1/whoami", token(), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		affectsKeys := regexp.MustCompile("keys|well-known").MatchString(fault.listed + fault.redirected)
+		if affectsKeys && !strings.Contains(string(resp.body), plainURL) || !affectsKeys && resp.status != http.StatusOK {
+			t.Errorf("%+v: a token got %v", fault, resp)
+		}
+	}
+	use("/keys", "", secure.URL+"/keys")
+	if _, msg := f.login("acme", ""); msg != "" {
+		t.Errorf("with an unused jwks_uri: %s", msg)
+	}
+	if count := plainRequests.Load(); count > 0 {
+		t.Errorf("%d requests went over HTTP", count)
+	}
+
+	for _, fault := range faults {
+		use(fault.listed, fault.redirected, plainURL+"/keys")
+		if _, msg := f.login("acme", ""); msg != "" {
+			t.Errorf("%+v, with PublicKeys over HTTP: %s", fault, msg)
+		}
+	}
 }

@@ -23,7 +23,12 @@ type sessionFixture struct {
 
 func startSessionFixture(t *testing.T) *sessionFixture {
 	f := &sessionFixture{t: t, provider: startFakeProvider(t), c: newCluster(t, 1)}
-	f.ssoClient = ssoClient{t, f.c.nodes[0].url}
+	f.start()
+	return f
+}
+
+func (f *sessionFixture) start() {
+	f.ssoClient = ssoClient{tb: f.t, baseURL: f.c.nodes[0].url}
 	f.issuer = map[string]any{"Name": "acme", "Url": f.provider.url, "ClientId": "client", "ClientSecret": "secret"}
 	f.c.configure(withConfig("Cluster", "Secret", clusterSecret), withConfig("Auth", "Url", f.baseURL),
 		withConfig("Auth", "Issuers", []any{f.issuer}))
@@ -31,7 +36,6 @@ func startSessionFixture(t *testing.T) *sessionFixture {
 	for _, group := range []string{"dev", "ops"} {
 		f.c.putAPIKey(group, fmt.Sprintf(`{"role":"reader","namespaces":[%q],"issuer":"acme","claims":{"groups":%[1]q}}`, group))
 	}
-	return f
 }
 
 // setIssuer changes a field of the issuer's configuration.

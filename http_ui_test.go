@@ -2558,7 +2558,7 @@ func TestConsoleSSO(t *testing.T) {
 	p.click("Sign out")
 	p.waitText("Sign in with zitadel", "#signin")
 	eventually(t, waitTimeout, func() error {
-		if got := (ssoClient{t, address}).whoami(key); !strings.Contains(got, "revoked") {
+		if got := (ssoClient{tb: t, baseURL: address}).whoami(key); !strings.Contains(got, "revoked") {
 			return fmt.Errorf("after signing out: got %s, want a revoked login", got)
 		}
 		return nil
