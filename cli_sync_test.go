@@ -1475,3 +1475,24 @@ func TestSyncRestartAfterRestore(t *testing.T) {
 		}
 	}
 }
+
+// TestSyncLogOmitsSecretFields changes, replaces and removes a JSON secret.
+func TestSyncLogOmitsSecretFields(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web -env dotnet shop", func(w *syncWorld) {
+		client := &apiClient{delivery: w.delivery}
+		for _, secret := range [][2]string{{"Tokens", `{"hidden1":1}`}, {"Tokens", `{"hidden2":1}`}, {"Other", `{"hidden3":1}`}} {
+			w.revision++
+			w.receive(0, jsonSecretLayer(client, int(w.revision), secret[0], secret[1]))
+			time.Sleep(time.Minute)
+			w.pass()
+		}
+		w.wantData(kubeData{"Other__hidden3": "1", "Plain": "1"})
+		w.restart()
+		w.set("Db/Host=db1")
+		w.wantData(kubeData{"Db__Host": "db1"})
+		w.wantLogged("hidden", 0)
+		w.wantLogged("Tokens", 2)
+		w.wantLogged("Db__Host", 1)
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -548,4 +549,28 @@ func TestExitWithdrawsReport(t *testing.T) {
 	svc.waitForNote("3")
 	svc.stop(7)
 	newShell(t, adminKey, n).wantExit(0, "", "set "+ns+" LEVEL=4 -wait 2m -rollback")
+}
+
+// TestBidiControls checks that they are replaced in what an instance says, and kept in a value.
+func TestBidiControls(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const text, replaced = `a\u202eb\u2066c\u061cd`, "a·b·c·d"
+	n.request(t, "PUT", keyPath("bidi", "A"), `{"value":"`+text+`"}`)
+	if got := n.get(t, "bidi", "A").Value; got != "a\u202eb\u2066c\u061cd" {
+		t.Errorf("got the value %+q", got)
+	}
+
+	report := fmt.Sprintf(`{"id":"a","revision":1,"state":"failed","name":"%s","reason":"%[1]s"}`, text)
+	n.request(t, "GET", "/api/v1/config/bidi?wait=1ms", "", "Confman-Running", report)
+	if p := n.waitForState(t, "bidi", stateFailed); p.Name != replaced || p.Reason != replaced {
+		t.Errorf("got the report %+q, %+q", p.Name, p.Reason)
+	}
+
+	c := &request{route: &route{}, caller: caller{grants: []grant{{Role: "reader"}}}}
+	c.rawBody = fmt.Appendf(nil, `{"id":"a","layers":["bidi"],"health":"trying","command":"%s","name":"%[1]s","reason":"%[1]s","details":["%[1]s"]}`, text)
+	in, _, err := c.parseCheckIn()
+	if got := append(in.Details, in.Command, in.Name, in.Reason); err != nil || !slices.Equal(got, slices.Repeat([]string{replaced}, 4)) {
+		t.Errorf("got the check-in %+q, %v", got, err)
+	}
 }

@@ -365,7 +365,12 @@ func (ls layers) describeChange(earlier layers, namespaces references) string {
 		keys = append(keys, changedNames(before.files[i], after.files[i])...)
 	}
 	slices.Sort(keys)
-	names := append(changedNames(before.env, after.env), slices.Compact(keys)...)
+	both := slices.Concat(ls, earlier)
+	variables := changedNames(before.env, after.env)
+	if ls[0].delivery.dotnet {
+		variables = both.publicNames(variables)
+	}
+	names := append(variables, both.publicNames(keys)...)
 	return fmt.Sprintf("%s (%s)", strings.Join(changed, ", "), truncate(strings.Join(names, ", "), 200))
 }
 

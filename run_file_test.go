@@ -4,6 +4,7 @@
 package main
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -266,6 +267,40 @@ func TestReasonsOmitSecretFields(t *testing.T) {
 		reason := layers{l}.invalidReason(0)
 		if !strings.Contains(reason, "api/tokens") || strings.Contains(strings.ToLower(reason), "hidden") {
 			t.Errorf("%.50s in %q: got %q, want only the stored key", tc.plaintext, tc.file, reason)
+		}
+	}
+}
+
+// jsonSecretLayer returns a decrypted layer in which a key is a JSON secret.
+func jsonSecretLayer(c *apiClient, revision int, key, plaintext string) layer {
+	entries := map[string]typedValue{key: {secretHeader + plaintext, "string"}, "Plain": {"1", "string"}}
+	l := c.prepareLayer(reference{ns: "shop"}, layer{Entries: entries, ETag: fmt.Sprintf(`"%d"`, revision)})
+	return l.decryptWith(func(v typedValue) typedValue {
+		if isEncrypted(v.Value) {
+			return typedValue{plaintext, "json"}
+		}
+		return v
+	})
+}
+
+// TestLogOmitsSecretFields checks the message about a JSON secret that is changed, added or removed.
+func TestLogOmitsSecretFields(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"", "appsettings.json", "a.yaml"} { // without a file, -env dotnet
+		c := clientWithFiles(strings.Fields(file)...)
+		c.delivery.dotnet = file == ""
+		plain := func(key string) layer {
+			return c.prepareLayer(reference{ns: "other"}, layer{Entries: map[string]typedValue{key: {"1", "string"}}}).decrypt()
+		}
+		stack := func(l layer) layers { return layers{plain("api/tokens/default"), l, plain("api/tokens/override")} }
+		first := stack(jsonSecretLayer(c, 1, "api.tokens", `{"hidden1":1,"hidden2":{"hidden3":[2]}}`))
+		second := stack(jsonSecretLayer(c, 2, "api.tokens", `{"hidden1":2,"hidden4":2}`))
+		none := stack(plain("Plain"))
+		for _, pair := range [][2]layers{{first, second}, {none, first}, {second, none}} {
+			got := pair[1].describeChange(pair[0], references{{ns: "base"}, {ns: "shop"}, {ns: "local"}})
+			if !strings.Contains(got, "api.tokens") || strings.Contains(got, "hidden") {
+				t.Errorf("file %q: got %q, want only the stored key", file, got)
+			}
 		}
 	}
 }

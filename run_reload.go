@@ -62,7 +62,8 @@ func (r *reloader) findStaleVariables(current layers, notices *noticeQueue) {
 }
 
 // publicNames replaces each variable that comes from a secret with the secret's key. With -env dotnet,
-// the names of the variables include those of the secret's fields.
+// the names of the variables include those of the secret's fields. So do the keys of a file, once a
+// later layer overrides a field.
 func (ls layers) publicNames(variables []string) []string {
 	names := slices.Clone(variables)
 	for _, l := range ls {
@@ -70,9 +71,9 @@ func (ls layers) publicNames(variables []string) []string {
 			if !isEncrypted(e.Value) {
 				continue
 			}
-			section := strings.ToLower(dotnetKey(key)) + "__"
+			section := dotnetSection(key)
 			for i, name := range variables {
-				if name == envName(key) || strings.HasPrefix(strings.ToLower(name)+"__", section) {
+				if name == envName(key) || strings.HasPrefix(dotnetSection(name), section) {
 					names[i] = key
 				}
 			}
@@ -80,6 +81,10 @@ func (ls layers) publicNames(variables []string) []string {
 	}
 	return uniqueStrings(names)
 }
+
+// dotnetSection returns the prefix of the variables that a key yields, in whichever spelling of an
+// earlier layer.
+func dotnetSection(key string) string { return strings.ToLower(dotnetKey(settingID(key))) + "__" }
 
 // staleReason returns the reason for the report of one layer, or "".
 func (r *reloader) staleReason(index int) string {

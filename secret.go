@@ -544,6 +544,9 @@ func readLabel(secret string) label {
 	return r.label
 }
 
+// maxLabelRecipients is age's limit on stanzas, so a longer label cannot be true.
+const maxLabelRecipients = 1024
+
 // A labelReader is an age identity that only inspects the header. Using age's parser guarantees
 // that it sees the same stanzas that decryption authenticates.
 type labelReader struct{ label label }
@@ -551,7 +554,8 @@ type labelReader struct{ label label }
 func (r *labelReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	l := &r.label
 	for _, s := range stanzas {
-		isLabel := s.Type == labelStanza && len(s.Args) >= 2 && len(s.Body)%fingerprintSize == 0
+		hasFingerprints := len(s.Body)%fingerprintSize == 0 && len(s.Body) <= maxLabelRecipients*fingerprintSize
+		isLabel := s.Type == labelStanza && len(s.Args) >= 2 && hasFingerprints
 		if !isLabel || l.exists() || !validNamespace(s.Args[0]) || !typeNamePattern.MatchString(s.Args[1]) {
 			l.stanzas++
 			continue

@@ -34,12 +34,13 @@ func (x secretExposure) holdsIn(v *view) bool {
 	return e != nil && e.redactedAt() == x.redactedAt
 }
 
-// add takes in what older events reveal about the secret with the label l.
-func (x *secretExposure) add(older secretExposure, l label) {
+// add takes in what older events reveal about a secret. seen holds its recipients and x.others.
+func (x *secretExposure) add(older secretExposure, seen map[keyFingerprint]bool) {
 	contributes := older.isMarked
 	x.isMarked = x.isMarked || older.isMarked
 	for _, f := range older.others {
-		if !slices.Contains(l.recipients, f) && !slices.Contains(x.others, f) {
+		if !seen[f] {
+			seen[f] = true
 			x.others = append(x.others, f)
 			contributes = true
 		}
@@ -54,6 +55,10 @@ func (x *secretExposure) add(older secretExposure, l label) {
 func (v *view) findExposure(ns string, r *record, l label, known secretExposure) secretExposure {
 	const maxEvents, maxSkew = 1000, time.Hour // a label has the time of its author's clock
 	x := secretExposure{revision: r.rev}
+	seen := map[keyFingerprint]bool{}
+	for _, f := range l.recipients {
+		seen[f] = true
+	}
 	wasPlaintext, count := false, 0
 	for e := range v.walkKeyBackward(ns, r.name(), revisionEnd(r.rev-1), nil) {
 		ev := e.event()
@@ -67,9 +72,9 @@ func (v *view) findExposure(ns string, r *record, l label, known secretExposure)
 		if !other.claimsSameValue(l) {
 			continue
 		}
-		x.add(secretExposure{isMarked: wasPlaintext || other.mustRotate, others: other.recipients, oldest: e.id, redactedAt: e.redactedAt()}, l)
+		x.add(secretExposure{isMarked: wasPlaintext || other.mustRotate, others: other.recipients, oldest: e.id, redactedAt: e.redactedAt()}, seen)
 		if e.id.Rev == known.revision {
-			x.add(known, l)
+			x.add(known, seen)
 			break
 		}
 	}

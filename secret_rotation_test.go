@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"filippo.io/age/armor"
 	"github.com/go-json-experiment/json"
 )
 
@@ -152,4 +153,62 @@ func BenchmarkSecrets(b *testing.B) {
 	b.ReportMetric(first, "first-ms")
 	b.ReportMetric(repeated/float64(b.N), "repeated-ms")
 	b.ReportMetric(fresh/float64(b.N), "new-ms")
+}
+
+// secretWithLabel returns a secret for one recipient whose label claims others, from..to-1.
+func secretWithLabel(tb testing.TB, recipient age.Recipient, setAt time.Time, from, to int) string {
+	stanzas, _ := labelWriter{label: label{ns: "web", setAt: setAt}}.Wrap(nil)
+	for i := from; i < to; i++ {
+		f := fingerprintOf(fmt.Sprint(i))
+		stanzas[0].Body = append(stanzas[0].Body, f[:]...)
+	}
+	var b strings.Builder
+	armored := armor.NewWriter(&b)
+	w, err := age.Encrypt(armored, recipient, fixedStanzas(stanzas))
+	if err != nil {
+		tb.Fatal(err)
+	}
+	w.Close()
+	armored.Close()
+	return b.String()
+}
+
+// fixedStanzas is an age recipient that adds itself to the header.
+type fixedStanzas []*age.Stanza
+
+func (s fixedStanzas) Wrap([]byte) ([]*age.Stanza, error) { return s, nil }
+
+func TestOverlongLabel(t *testing.T) {
+	t.Parallel()
+	recipient := newIdentity(t).Recipient()
+	for size, want := range map[int]int{1024: 1024, 1025: 0, 34_000: 0} {
+		l := readLabel(secretWithLabel(t, recipient, time.Now(), 0, size))
+		if len(l.recipients) != want || l.exists() != (want > 0) {
+			t.Errorf("a label of %d fingerprints yields %d, want %d", size, len(l.recipients), want)
+		}
+	}
+}
+
+// BenchmarkForgedLabels reads the history of a secret whose labels all name other recipients. Its time
+// must grow only in proportion to the versions.
+func BenchmarkForgedLabels(b *testing.B) {
+	recipient := newIdentity(b).Recipient()
+	for _, versions := range []int{20, 200} {
+		w := newTestStore(b, b.TempDir())
+		setAt := time.Unix(0, w.now)
+		for i := range versions {
+			w.apply(setCommand("web", "A", secretWithLabel(b, recipient, setAt, i*maxLabelRecipients, (i+1)*maxLabelRecipients)))
+		}
+		b.Run(fmt.Sprint(versions), func(b *testing.B) {
+			for b.Loop() {
+				found, _ := inView(w.st, func(v *view) int {
+					r := v.record(bucketEntries, entryKey("web", "A"))
+					return len(v.findExposure("web", r, readLabel(r.entry().Value), secretExposure{}).others)
+				})
+				if want := (versions - 1) * maxLabelRecipients; found != want {
+					b.Fatalf("found %d former recipients, want %d", found, want)
+				}
+			}
+		})
+	}
 }
