@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 )
 
 // startForwarder runs "confman log -f -state state" in the background until stop is called or the
@@ -216,5 +217,40 @@ func TestForwarderKeepsPrivateKey(t *testing.T) {
 	s.startForwarder("forwarder-key", "-since", "0", "--", "sh", "-c", `echo "[$CONFMAN_AGE_KEY]" >received`)
 	if got := s.waitForText("received", `\[.*\]`); got != "[]" {
 		t.Errorf("the hook received %s", got)
+	}
+}
+
+// TestForwarderAwaitsNewKey checks that a rejected credential ends "log -f" only if it cannot change.
+func TestForwarderAwaitsNewKey(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	n.put(t, "new-key", "A", "0")
+	key := n.addKey(t, "new-key-1", "reader", "new-key")
+	fixed := newShell(t, key, n).command("log", "-f", "-since", "0", "new-key")
+	printed, _ := fixed.StdoutPipe()
+	if err := fixed.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer time.AfterFunc(waitTimeout, func() { fixed.Process.Kill() }).Stop()
+	printed.Read(make([]byte, 1))
+
+	s := newShell(t, "", n)
+	s.env = append(s.env, "CONFMAN_KEY_FILE=token")
+	s.writeText("token", "wrong")
+	s.mustFail(1, "unknown API key", "log", "-f")
+	s.writeText("token", key)
+	s.startForwarder("new-key", "--", "sh", "-c", "cat >>received")
+	s.waitForText("state", "\n")
+
+	n.request(t, "DELETE", "/api/v1/keys/new-key-1", "")
+	s.waitForText("stderr", "API key.*retrying")
+	n.put(t, "new-key", "A", "missed")
+	s.writeText("token", "")
+	s.waitForText("stderr", "empty.*retrying")
+	s.replaceFile("token", n.addKey(t, "new-key-2", "reader", "new-key"))
+	s.waitForText("received", "missed")
+
+	if fixed.Wait(); fixed.ProcessState.ExitCode() != 1 {
+		t.Errorf("with CONFMAN_KEY: got %v, want exit code 1", fixed.ProcessState)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -354,6 +355,90 @@ func TestAPIKeyFileEncodings(t *testing.T) {
 		writeFile(t, path, text)
 		if key, err := readAPIKeyFile(path); key != "ab" || err != nil {
 			t.Errorf("%q: got %q, %v", text, key, err)
+		}
+	}
+}
+
+// TestPasswordInAddress checks that no part of a password is printed, whichever characters it has.
+func TestPasswordInAddress(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	s.env = append(s.env, "CONFMAN_URL=http://ana:hunter2@"+n.api)
+	s.okWithStderr("ignoring user:password@", "", "ls")
+
+	for _, form := range []string{"http://ana:%s@host:5000", "ana:%s@host:5000", "ftp://ana:%s@host", "http://a:5000,http://ana:%s@host:port"} {
+		for _, separator := range strings.Split("/ ? # , @ : %zz [ \\ ", " ") {
+			for _, password := range []string{"hunter" + separator + "hunter", separator + "hunter", "123" + separator + "hunter/2"} {
+				address := fmt.Sprintf(form, password)
+				spec, err := parseServerSpec(address)
+				if shown := fmt.Sprint(spec.urls, err); strings.Contains(shown, "hunter") {
+					t.Errorf("%s: got %s", address, shown)
+				}
+			}
+		}
+	}
+	if spec, err := parseServerSpec("https://proxy/@team/confman#key=a@b"); err != nil || spec.key != "a@b" {
+		t.Errorf("an @ in the path and in the API key: got %+v, %v", spec, err)
+	}
+}
+
+// TestReplacedCA restarts a node with a certificate from a new CA, under a running service.
+func TestReplacedCA(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
+	newCA := func() (pem string) {
+		var selfSigned *testCert
+		ca := selfSigned.issue(t, "authority", nil)
+		leaf := ca.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} })
+		leaf.write(t, certFile, keyFile, ca)
+		return encodeCertificates(ca.cert)
+	}
+	oldCA := newCA()
+	c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
+	n := c.nodes[0]
+	n.url = "https://" + n.api
+	c.start()
+	n.put(t, "app", "LEVEL", "first")
+	s := newShell(t, adminKey, n)
+	s.writeText("ca.crt", oldCA)
+	s.env = append(s.env, "CONFMAN_CA="+filepath.Join(s.dir, "ca.crt"))
+	svc := s.startService("-rolling", "-healthy", "1s", "app", "--", "sh", "-c", noteScript)
+	svc.waitForNote("first")
+
+	n.stop()
+	replacement := newCA()
+	n.start()
+	c.waitReady()
+	n.put(t, "app", "LEVEL", "second")
+	svc.waitForStderr("unknown authority")
+	s.replaceFile("ca.crt", replacement)
+	svc.waitForNote("second")
+}
+
+// TestReplacedCAKeepsRequest checks that the request which finds the new CA is sent whole.
+func TestReplacedCAKeepsRequest(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) }))
+	defer server.Close()
+	var selfSigned *testCert
+	otherCA := encodeCertificates(selfSigned.issue(t, "other", nil).cert)
+	transport := &trustTransport{base: &http.Transport{}, file: filepath.Join(t.TempDir(), "ca.crt")}
+	writeFile(t, transport.file, otherCA)
+	if err := transport.load(); err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct{ ca, want string }{{otherCA, ""}, {"half a file", ""}, {encodeCertificates(server.Certificate()), "body"}} {
+		writeFile(t, transport.file, tc.ca)
+		var got []byte
+		resp, err := (&http.Client{Transport: transport}).Post(server.URL, "text/plain", strings.NewReader("body"))
+		if err == nil {
+			got, _ = io.ReadAll(resp.Body)
+			resp.Body.Close()
+		}
+		if string(got) != tc.want {
+			t.Errorf("got %q, %v; want %q", got, err, tc.want)
 		}
 	}
 }

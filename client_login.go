@@ -146,21 +146,44 @@ func (c *apiClient) selectServer(ctx context.Context) error {
 // configure points the client at a server. It trusts the system's CAs, the login's, and those in
 // CONFMAN_CA.
 func (c *apiClient) configure(login savedLogin) error {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.DialContext = c.dial
-	t.ResponseHeaderTimeout = failoverTimeout
+	base := http.DefaultTransport.(*http.Transport).Clone()
+	base.DialContext = c.dial
+	base.ResponseHeaderTimeout = failoverTimeout
 	// After a timeout, HTTP/2 would reuse the dead connection.
-	t.Protocols = new(http.Protocols)
-	t.Protocols.SetHTTP1(true)
+	base.Protocols = new(http.Protocols)
+	base.Protocols.SetHTTP1(true)
 
-	trusted := parseCertificates([]byte(login.Certificates))
-	if file := os.Getenv("CONFMAN_CA"); file != "" {
-		certs, err := readCertificates(file)
+	t := &trustTransport{base: base, saved: parseCertificates([]byte(login.Certificates)), file: os.Getenv("CONFMAN_CA")}
+	if err := t.load(); err != nil {
+		return err
+	}
+	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
+	c.urls, c.key = login.addresses(), login.Key
+	c.clusterKey = slices.Min(login.URLs)
+	return nil
+}
+
+// A trustTransport is an HTTP transport that reads CONFMAN_CA again when it cannot verify a node, so
+// that a process can outlive a CA. All copies of a client share it.
+type trustTransport struct {
+	base  *http.Transport     // the template of current
+	saved []*x509.Certificate // from a login or a sign-in link
+	file  string              // CONFMAN_CA
+
+	current atomic.Pointer[http.Transport]
+}
+
+// load replaces the current transport with one that trusts what the file holds now.
+func (t *trustTransport) load() error {
+	trusted := t.saved
+	if t.file != "" {
+		certs, err := readCertificates(t.file)
 		if err != nil {
 			return fmt.Errorf("CONFMAN_CA: %w", err)
 		}
-		trusted = append(trusted, certs...)
+		trusted = slices.Concat(trusted, certs)
 	}
+	next := t.base.Clone()
 	if len(trusted) > 0 {
 		roots, err := x509.SystemCertPool()
 		if err != nil {
@@ -169,13 +192,36 @@ func (c *apiClient) configure(login savedLogin) error {
 		for _, cert := range trusted {
 			roots.AddCert(cert)
 		}
-		t.TLSClientConfig = &tls.Config{RootCAs: roots}
+		next.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
-	c.urls, c.key = login.addresses(), login.Key
-	c.clusterKey = slices.Min(login.URLs)
+	if old := t.current.Swap(next); old != nil {
+		old.CloseIdleConnections()
+	}
 	return nil
 }
+
+// RoundTrip repeats a request after a verification error, before which nothing has been sent.
+func (t *trustTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	resp, err := t.current.Load().RoundTrip(req)
+	if _, isUnverified := errors.AsType[*tls.CertificateVerificationError](err); !isUnverified {
+		return resp, err
+	}
+	if info, statErr := os.Stat(t.file); statErr != nil || !info.Mode().IsRegular() { // a pipe can be read only once
+		return nil, err
+	}
+	if loadErr := t.load(); loadErr != nil {
+		return nil, fmt.Errorf("%w; %w", err, loadErr)
+	}
+	again := req.Clone(req.Context())
+	if req.GetBody != nil {
+		if again.Body, err = req.GetBody(); err != nil {
+			return nil, err
+		}
+	}
+	return t.current.Load().RoundTrip(again)
+}
+
+func (t *trustTransport) CloseIdleConnections() { t.current.Load().CloseIdleConnections() }
 
 // dial connects to a node. It fails if the local node has stopped, because another process may
 // have taken over its port and must not receive the API key.
@@ -282,6 +328,7 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 	if len(addresses) == 0 {
 		return spec, usageErrorf("missing server address; " + example)
 	}
+	hasUser := false
 	for _, address := range addresses {
 		base, fragment, _ := strings.Cut(address, "#")
 		if strings.HasPrefix(address, "cm_") || hasCredential(base) { // a DNS query would disclose it
@@ -297,14 +344,44 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 			}
 			spec.key, spec.caFingerprint = key, ca
 		}
-		u, err := url.Parse(completeURL(strings.TrimRight(base, "/")))
-		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || singleSlashScheme.MatchString(base) {
+		u, isValid := parseServerURL(base)
+		_, afterKey, _ := strings.Cut(address, "#key=")
+		if isValid && hasBrokenPassword(u, strings.TrimSuffix(address, afterKey)) {
+			isValid = false
+		}
+		switch {
+		case !isValid && strings.Contains(text, "@"): // this part may be that of a password
+			return spec, usageErrorf("invalid server address; " + example + ", without user:password@")
+		case !isValid:
 			return spec, usageErrorf("invalid server address %q; "+example+", with brackets around an IPv6 address",
 				truncate(base, 200))
 		}
+		hasUser = hasUser || u.User != nil
 		spec.urls = append(spec.urls, u.Scheme+"://"+u.Host+u.Path)
 	}
+	if hasUser {
+		warnf("ignoring user:password@ in the server address; Confman sends only an API key, so a proxy must not require a password")
+	}
 	return spec, nil
+}
+
+// parseServerURL parses the address of one node.
+func parseServerURL(address string) (u *url.URL, isValid bool) {
+	u, err := url.Parse(completeURL(strings.TrimRight(address, "/")))
+	if err != nil || u.Host == "" || singleSlashScheme.MatchString(address) {
+		return nil, false
+	}
+	return u, u.Scheme == "http" || u.Scheme == "https"
+}
+
+// hasBrokenPassword reports whether an address, which parses as u, has an @ that may end a password
+// with a /, ?, # or comma in it. Part of that password would then pass for a host or a path.
+func hasBrokenPassword(u *url.URL, address string) bool {
+	if u.User != nil {
+		return strings.Contains(u.Path+u.RawQuery, "@")
+	}
+	isPlainHost := strings.Contains(address, "://") && !strings.Contains(u.Host, ":")
+	return !isPlainHost && strings.Contains(address, "@")
 }
 
 // singleSlashScheme matches the typo "http:/host", which would otherwise parse as the host "http".
@@ -511,7 +588,7 @@ func allHTTPS(urls []string) bool {
 // no API key, so it is safe to skip verification.
 func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
 	var state atomic.Pointer[tls.ConnectionState]
-	t := c.http.Transport.(*http.Transport).Clone()
+	t := c.http.Transport.(*trustTransport).current.Load().Clone()
 	t.TLSClientConfig = cmp.Or(t.TLSClientConfig, &tls.Config{})
 	t.TLSClientConfig.InsecureSkipVerify = !verify
 	t.TLSClientConfig.VerifyConnection = func(s tls.ConnectionState) error {
@@ -571,23 +648,31 @@ func (c credentials) currentKey() (string, error) {
 	return c.key, nil
 }
 
+// errKeyFile is wrapped by every error of readAPIKeyFile.
+var errKeyFile = errors.New("CONFMAN_KEY_FILE")
+
+// awaitsNewKey reports whether err may pass once the file that holds the credential is replaced.
+func (c credentials) awaitsNewKey(err error) bool {
+	return c.keyFile != "" && (errors.Is(err, errUnauthorized) || errors.Is(err, errKeyFile))
+}
+
 // readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in
 // place; Kubernetes does so hourly.
 func readAPIKeyFile(name string) (string, error) {
 	text, err := readInputFile(name)
 	if e, ok := errors.AsType[*os.PathError](err); ok && !errors.Is(err, os.ErrPermission) {
 		// Do not echo the name. It may be an API key from the configuration, which can have any form.
-		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w; set it to a path, or set CONFMAN_KEY to the API key", e.Err)
+		return "", fmt.Errorf("%w: %w; set it to a path, or set CONFMAN_KEY to the API key", errKeyFile, e.Err)
 	}
 	if err != nil {
-		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
+		return "", fmt.Errorf("%w: %w", errKeyFile, err)
 	}
 	key, err := cleanAPIKey(normalizeText(text))
 	if err == nil && key == "" {
 		err = errors.New("the file is empty")
 	}
 	if err != nil {
-		return "", fmt.Errorf("CONFMAN_KEY_FILE: %s: %w", name, err)
+		return "", fmt.Errorf("%w: %s: %w", errKeyFile, name, err)
 	}
 	return key, nil
 }
