@@ -35,6 +35,7 @@ type application struct {
 	killTimeout time.Duration
 	notices     *noticeQueue
 	systemd     *systemdProxy // set by open
+	onStart     func()        // called just before each child starts
 
 	child          *child
 	phase          phase
@@ -59,6 +60,7 @@ func (a *application) start(env map[string]string, signals signalInbox) error {
 	a.killTimer, a.interruptTimer = nil, nil
 	cmd := newCommand(a.command, env)
 	a.systemd.prepare(cmd)
+	a.onStart()
 
 	signals.restoreIgnored()
 	child, err := startChild(cmd, a.stopSignal)

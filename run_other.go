@@ -28,6 +28,8 @@ func suspendWithChild(int) {}
 // watchInput fails, because only Linux reports that another process has read from a pipe.
 func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsupported }
 
+func pingUntilStart() (stop func()) { return func() {} }
+
 type systemdProxy struct{}
 
 func newSystemdProxy() *systemdProxy { return nil }

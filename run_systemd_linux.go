@@ -8,6 +8,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -43,14 +44,16 @@ type systemdProxy struct {
 	heldStopping bool       // the child sent STOPPING=1, which has not been relayed
 	pinging      bool       // the proxy is pinging the watchdog on the child's behalf
 	childStarted time.Time  // zero during a restart
+
+	watchdogUsec string       // the timeout that the child has last set, if any
+	pingTicker   *time.Ticker // stopped while the watchdog is off
 }
 
 // newSystemdProxy starts relaying notifications if systemd expects any.
 func newSystemdProxy() *systemdProxy {
 	p := &systemdProxy{drained: make(chan struct{})}
-	address := os.Getenv("NOTIFY_SOCKET")
-	// Other address types, such as vsock in a virtual machine, are left for the child to use.
-	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") {
+	address := notifyAddress()
+	if address == "" {
 		return p
 	}
 	if err := p.listen(); err != nil {
@@ -58,12 +61,56 @@ func newSystemdProxy() *systemdProxy {
 		return p
 	}
 	p.address = address
+	p.pingTicker = time.NewTicker(time.Hour)
+	p.schedulePings(os.Getenv("WATCHDOG_USEC"))
 	go p.relay()
-
-	if usec, _ := strconv.Atoi(os.Getenv("WATCHDOG_USEC")); usec > 0 {
-		go p.pingWatchdog(time.Duration(usec) * time.Microsecond / 3)
-	}
+	go p.pingWatchdog()
 	return p
+}
+
+// notifyAddress returns the address of systemd's socket, or "". Other address types, such as vsock in
+// a virtual machine, are left for the child to use.
+func notifyAddress() string {
+	address := os.Getenv("NOTIFY_SOCKET")
+	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") {
+		return ""
+	}
+	return address
+}
+
+// pingInterval returns how often to ping a watchdog with the given WATCHDOG_USEC, or 0 if it is off.
+func pingInterval(usec string) time.Duration {
+	timeout, err := time.ParseDuration(usec + "us")
+	if err != nil || timeout <= 0 {
+		return 0
+	}
+	return max(timeout/3, time.Millisecond)
+}
+
+// pingUntilStart keeps systemd's watchdog from firing while there is no application yet, as when
+// the cluster is down. stop pings once more, so that the application has the whole timeout. It may
+// be called repeatedly.
+func pingUntilStart() (stop func()) {
+	address, interval := notifyAddress(), pingInterval(os.Getenv("WATCHDOG_USEC"))
+	if address == "" || interval == 0 {
+		return func() {}
+	}
+	systemd, err := net.Dial("unixgram", address)
+	if err != nil {
+		return func() {} // systemd is not listening
+	}
+	ping := func() { systemd.Write([]byte("WATCHDOG=1")) }
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		for sleepContext(ctx, interval) {
+			ping()
+		}
+	}()
+	return sync.OnceFunc(func() {
+		cancel()
+		ping()
+		systemd.Close()
+	})
 }
 
 // listen creates the child's socket. Many programs do not support abstract sockets, so one is used
@@ -151,6 +198,9 @@ func (p *systemdProxy) forward(message []byte, fds []int) {
 	var lines []string
 	for line := range strings.Lines(string(message)) {
 		line = strings.TrimSuffix(line, "\n")
+		if usec, ok := strings.CutPrefix(line, "WATCHDOG_USEC="); ok {
+			p.followTimeout(usec)
+		}
 		switch {
 		case strings.HasPrefix(line, "MAINPID"): // the supervisor remains the main process
 		case line == "STOPPING=1" && !p.stopping:
@@ -183,9 +233,27 @@ func (p *systemdProxy) send(message string, fds ...int) {
 	p.socket.WriteMsgUnix([]byte(message), oob, &net.UnixAddr{Name: p.address, Net: "unixgram"})
 }
 
+// followTimeout adopts a watchdog timeout that the child has sent. Like systemd, it ignores one that
+// is not a number, and keeps a valid one for later children.
+func (p *systemdProxy) followTimeout(usec string) {
+	if _, err := strconv.ParseUint(usec, 10, 64); err != nil {
+		return
+	}
+	p.watchdogUsec = usec
+	p.schedulePings(usec)
+}
+
+func (p *systemdProxy) schedulePings(usec string) {
+	if interval := pingInterval(usec); interval > 0 {
+		p.pingTicker.Reset(interval)
+	} else {
+		p.pingTicker.Stop()
+	}
+}
+
 // pingWatchdog keeps systemd's watchdog from firing while the child restarts.
-func (p *systemdProxy) pingWatchdog(interval time.Duration) {
-	for range time.Tick(interval) {
+func (p *systemdProxy) pingWatchdog() {
+	for range p.pingTicker.C {
 		p.mu.Lock()
 		starting := p.childStarted.IsZero() || time.Since(p.childStarted) < watchdogGrace
 		if p.pinging && starting {
@@ -242,6 +310,9 @@ const pidShimName = "confman: a service of systemd starts"
 func (p *systemdProxy) prepare(cmd *exec.Cmd) {
 	p.mu.Lock()
 	p.childStarted, p.heldStopping = time.Now(), false
+	if p.watchdogUsec != "" {
+		cmd.Env = append(cmd.Env, "WATCHDOG_USEC="+p.watchdogUsec)
+	}
 	p.mu.Unlock()
 
 	holdsOurPID := func(name string) bool { return os.Getenv(name) == strconv.Itoa(os.Getpid()) }
