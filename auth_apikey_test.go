@@ -477,3 +477,40 @@ func TestAPIKeyETag(t *testing.T) {
 	write("DELETE", "", 204, "If-Match", asReader)
 	write("PUT", `{"role":"reader"}`, 412, "If-Match", asReader)
 }
+
+// TestExpiredKeyMetric checks which refusals count as the use of an expired API key.
+func TestExpiredKeyMetric(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	n := f.c.nodes[0]
+	const expired = `"role":"reader","notAfter":"2020-01-01T00:00:00Z"`
+	f.c.putAPIKey("job", `{`+expired+`,"issuer":"acme","claims":{"groups":"job"}}`)
+	token := func(groups string) string {
+		return f.provider.sign(`{"sub": "1", "groups": `+groups+`}`, "aud", f.baseURL)
+	}
+	count := func() int {
+		values, _ := metricsOf(t, n)
+		total, err := strconv.Atoi(values["confman_expired_api_key_requests_total"])
+		if err != nil {
+			t.Fatal(err)
+		}
+		return total
+	}
+	for _, tc := range []struct {
+		name, key    string
+		status, want int
+	}{
+		{"expired", f.c.putAPIKey("old", `{`+expired+`}`), http.StatusUnauthorized, 1},
+		{"unknown", "cm_unknown", http.StatusUnauthorized, 0},
+		{"valid", adminKey, http.StatusOK, 0},
+		{"token of an expired API key", token(`["job"]`), http.StatusForbidden, 1},
+		{"token with another API key", token(`["job", "dev"]`), http.StatusOK, 0},
+		{"token without an API key", token(`["none"]`), http.StatusForbidden, 0},
+	} {
+		before := count()
+		resp := mustDo(t, "GET", n.url+"/api/v1/whoami", tc.key, "")
+		if got := count() - before; resp.status != tc.status || got != tc.want {
+			t.Errorf("%s: got %v, counted %d times; want %d, counted %d times", tc.name, resp, got, tc.status, tc.want)
+		}
+	}
+}

@@ -40,6 +40,11 @@ func (c *statusCmd) run(ctx context.Context, _ []string) error {
 	} else {
 		err = report.print()
 	}
+	for _, n := range cluster.Nodes {
+		for _, warning := range n.Warnings {
+			warnf("%s: %s", n.ID, warning)
+		}
+	}
 	// The exit status is about the nodes, and scripts that upgrade them rely on that.
 	c.warnAboutRollouts(verdicts, rolloutState.needsAttention)
 	if err != nil || report.Healthy {
@@ -106,7 +111,8 @@ func (r statusReport) print() error {
 			state = fmt.Sprintf("%s\t%d\t%d\t%s", n.Role, n.Revision, *n.Lag, n.Version)
 		}
 		address := formatNodeAddress(nodeConfig{n.ID, n.Address, n.APIPort, n.RaftPort})
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", n.ID, address, state, cmp.Or(strings.Join(n.Problems, ", "), "ok"))
+		findings := strings.Join(slices.Concat(n.Problems, n.Warnings), ", ")
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", n.ID, address, state, cmp.Or(findings, "ok"))
 	}
 	return w.Flush()
 }

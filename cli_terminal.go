@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"text/tabwriter"
 	"unicode"
@@ -186,7 +187,34 @@ func (w safeWriter) Write(b []byte) (int, error) {
 
 // warnf prints a note or an error to standard error, without any credentials that it quotes.
 func warnf(format string, args ...any) {
-	fmt.Fprintf(credentialFilter{safeStderr}, "confman: "+format+"\n", args...)
+	var w io.Writer = safeStderr
+	if q := stderrQueue.Load(); q != nil {
+		w = q
+	}
+	fmt.Fprintf(credentialFilter{w}, "confman: "+format+"\n", args...)
+}
+
+// stderrQueue is nil unless the process must outlast the reader of its standard error.
+var stderrQueue atomic.Pointer[logQueue]
+
+// queueStderr sends all later messages through q. Call flushStderr before an exit or an exec.
+func queueStderr(q *logQueue) {
+	surviveBrokenPipe()
+	stderrQueue.Store(q)
+}
+
+func flushStderr() {
+	if q := stderrQueue.Load(); q != nil {
+		q.flush(logFlushTimeout)
+	}
+}
+
+// newMessageQueue returns the queue for the messages of a command.
+func newMessageQueue() *logQueue {
+	gapLine := func(dropped int) []byte {
+		return fmt.Appendf(nil, "confman: messages were dropped because standard error did not accept them: %d\n", dropped)
+	}
+	return &logQueue{out: safeStderr, gapLine: gapLine, isOrderly: true}
 }
 
 // readSecret prompts for a line with echo turned off. If standard input is not a terminal, it reads
@@ -219,6 +247,9 @@ func readSecret(prompt string) (string, error) {
 	}
 	if discardInput(os.Stdin) { // the shell would run the remaining lines and save them in its history
 		return "", errors.New("the prompt accepts only one line; redirect a multiline value from a file with <FILE")
+	}
+	if err := checkTypedLines(b); err != nil {
+		return "", err
 	}
 	return string(b), nil
 }

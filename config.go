@@ -387,15 +387,15 @@ func (c *config) requestTimeout() time.Duration {
 	return time.Duration(c.Cluster.RequestTimeout) * time.Millisecond
 }
 
-// newLogger returns a logger that writes to standard error. CONFMAN_DEBUG enables debug messages.
-func (c *config) newLogger() *slog.Logger {
+// newLogger returns a logger that writes to w. CONFMAN_DEBUG enables debug messages.
+func (c *config) newLogger(w io.Writer) *slog.Logger {
 	opts := &slog.HandlerOptions{}
 	if os.Getenv("CONFMAN_DEBUG") != "" {
 		opts.Level = slog.LevelDebug
 	}
-	var h slog.Handler = slog.NewTextHandler(credentialFilter{os.Stderr}, opts)
+	var h slog.Handler = slog.NewTextHandler(credentialFilter{w}, opts)
 	if c.flags.logFormat == "json" {
-		h = slog.NewJSONHandler(credentialFilter{os.Stderr}, opts)
+		h = slog.NewJSONHandler(credentialFilter{w}, opts)
 	}
 	return slog.New(h).With("node", c.Cluster.NodeId)
 }

@@ -150,6 +150,9 @@ func (s *server) serveMetrics(c *request) error {
 	for id, entries := range n.members.lag() {
 		gauge(`follower_lag_entries{peer="`+id+`"}`, float64(entries))
 	}
+	for id, skew := range n.members.clockSkews() {
+		gauge(`clock_skew_seconds{peer="`+id+`"}`, skew.Seconds())
+	}
 
 	for _, i := range s.auth.issuers.Load().all {
 		boolGauge(`issuer_up{issuer="`+i.Name+`"}`, i.isUp())
@@ -194,6 +197,8 @@ var (
 	unknownOutcomes  = metrics.NewCounter("confman_unknown_outcomes_total")
 	snapshotsTaken   = metrics.NewCounter("confman_snapshots_total")
 	snapshotFailures = metrics.NewCounter("confman_snapshot_failures_total")
+	droppedLogLines  = metrics.NewCounter("confman_dropped_log_lines_total")
+	expiredKeyUses   = metrics.NewCounter("confman_expired_api_key_requests_total")
 	commitSeconds    = latencyHistogram("confman_commit_seconds")
 	applySeconds     = latencyHistogram("confman_apply_seconds")
 	appendSeconds    = latencyHistogram("confman_log_append_seconds")

@@ -1073,6 +1073,15 @@ func TestConsoleLeaderKilled(t *testing.T) {
 	p.waitText("Healthy", "#verdict")
 }
 
+// TestConsoleClockWarning checks that the Cluster page names a node whose clock is wrong.
+func TestConsoleClockWarning(t *testing.T) {
+	b := openBrowser(t)
+	p := b.openSignedIn(startSkewedCluster(t).nodes[0], adminKey, "#/")
+	p.click("Cluster")
+	p.waitText("node2", "#verdict .warning")
+	p.waitText("ahead", "#node-node2")
+}
+
 // TestConsoleUnknownOutcome checks that the web UI uses the audit log to determine the outcome of a
 // write that timed out, both if it was applied and if it was not.
 func TestConsoleUnknownOutcome(t *testing.T) {

@@ -25,6 +25,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -68,6 +69,7 @@ func main() {
 		if err := runCommand(os.Args[1], os.Args[2:]); err != nil {
 			exit(err)
 		}
+		flushStderr()
 		return
 	}
 	hup := make(chan os.Signal, 1) // register early, because by default SIGHUP kills the process
@@ -77,15 +79,18 @@ func main() {
 	if err := run(ctx, hup, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		exit(err)
 	}
+	flushStderr()
 }
 
 // exit prints err and terminates the process, with status 2 for a usage error and 1 otherwise. An
 // exitStatus sets the status and prints nothing.
 func exit(err error) {
 	if status, ok := errors.AsType[exitStatus](err); ok {
+		flushStderr()
 		os.Exit(int(status))
 	}
 	warnf("%s", strings.ReplaceAll(err.Error(), "\n", "\nconfman: "))
+	flushStderr()
 	if errors.Is(err, errUsage) {
 		os.Exit(2)
 	}
@@ -222,7 +227,7 @@ func keygenAge(w io.Writer) error {
 // makes further writes unsafe, such as a disk error, exits the process instead. Each signal on hup
 // reloads the configuration file.
 func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io.Writer) error {
-	log := cfg.newLogger()
+	log := openLog(cfg)
 	slog.SetDefault(log)
 	cfg.logWarnings(log)
 
@@ -276,7 +281,8 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}()
 
 	start := time.Now()
-	files, err := openRaftFiles(newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit), log)
+	disk := newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit)
+	files, err := openRaftFiles(disk, log)
 	if err != nil {
 		return withDiskFullAdvice(err)
 	}
@@ -286,6 +292,12 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 	st.halt = exit
 	log.Info("state opened", "how", how, "revision", st.applied().Revision, "took", time.Since(start))
+	if freed, err := st.compact(); err != nil {
+		log.Warn("cannot compact state.db", "error", err)
+	} else if freed > 0 {
+		log.Info("state.db compacted", "freed", freed)
+		disk.refreshUsage()
+	}
 	n, err := startNode(cfg, st, files, peers, s, log)
 	if err != nil {
 		st.Close() // state.db may be the only full copy, and must not be discarded after a reboot
@@ -294,11 +306,13 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 
 	s.startServing(st, n)
 	go s.auth.watchKeys(hup, s.reload, s.closing)
-	fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
-	welcome := cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
-	if welcome && pollUntil(ctx, n.isLeader) {
-		printWelcome(cfg, stdout, keyIsNew)
-	}
+	go func() { // a stalled reader must not prevent the shutdown
+		fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
+		welcome := cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
+		if welcome && pollUntil(ctx, n.isLeader) {
+			printWelcome(cfg, stdout, keyIsNew)
+		}
+	}()
 
 	select {
 	case err := <-serveErr:
@@ -307,6 +321,19 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 	log.Info("shutting down")
 	return s.shutdown(srv, api, serveErr)
+}
+
+// openLog returns the node's logger. It writes to standard error through a queue, and never waits
+// for another process to read that.
+func openLog(cfg *config) *slog.Logger {
+	gapLine := func(dropped int) []byte {
+		var line bytes.Buffer
+		cfg.newLogger(&line).Warn("log lines were dropped because standard error did not accept them", "dropped", dropped)
+		return line.Bytes()
+	}
+	q := &logQueue{out: safeStderr, gapLine: gapLine, onDrop: droppedLogLines.Add, isOrderly: !isPipeOrSocket(os.Stderr)}
+	queueStderr(q)
+	return cfg.newLogger(q)
 }
 
 // newHTTPServer configures the API's HTTP server. The caller sets the handler.

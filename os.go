@@ -2,7 +2,7 @@
 // use only the shared files: api, config, format, os and secret.go.
 //
 // This file holds what concerns the process as a whole. os_file.go has the portable file helpers,
-// and the other files are specific to a platform.
+// os_log.go the queue for standard error, and the other files are specific to a platform.
 
 package main
 

@@ -207,6 +207,7 @@ func (r nodeRow) evidentProblems(maxStalenessMs int64) []string {
 // rows queries the given members for their current status.
 func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeRow) {
 	statuses := ms.node.peers.statuses(ctx, members)
+	skews := clockSkews(statuses)
 	for _, m := range members {
 		row := nodeRow{Role: "unreachable", StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
 		if status, ok := statuses[m.Id]; ok {
@@ -229,6 +230,7 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		} else if conflict != nil {
 			row.Problems = append(row.Problems, "different history from "+ms.node.id)
 		}
+		row.Warnings = clockWarnings(skews[m.Id])
 		rows = append(rows, row)
 	}
 	return rows

@@ -137,6 +137,9 @@ type nodeStatus struct {
 
 	Knows    []opName `json:"knows"`    // see gatedOps
 	KnowsApp bool     `json:"knowsApp"` // the role app
+
+	Time       time.Time `json:"time,omitzero"` // by its clock; zero from older nodes
+	receivedAt time.Time // by this node's clock
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
@@ -199,6 +202,7 @@ func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]no
 	statuses := map[string]nodeStatus{}
 	for r := range fanOut(memberIDs(nodes), func(id string) (nodeStatus, error) { return p.status(ctx, id, 0) }) {
 		if r.err == nil {
+			r.value.receivedAt = wallClock()
 			statuses[r.target] = r.value
 		}
 	}
@@ -365,6 +369,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Stuck:    !n.disk.hasSpace(false),
 		Knows:    gatedOps(),
 		KnowsApp: true,
+		Time:     wallClock(),
 	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {

@@ -143,6 +143,7 @@ func isSignalError(err error) bool { return errors.As(err, new(signalError)) }
 func (e signalError) reraise(isInit bool) error {
 	sig := syscall.Signal(e)
 	if !isInit && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, sig) {
+		flushStderr()
 		raise(sig)
 		time.Sleep(time.Second) // delivery is asynchronous, and the signal may be ignored
 	}

@@ -71,6 +71,7 @@ func execCommand(cmd *exec.Cmd, ignored []os.Signal) error {
 	if cmd.Err != nil {
 		return cmd.Err
 	}
+	flushStderr()
 	if len(ignored) > 0 {
 		signal.Ignore(ignored...)
 	}

@@ -716,3 +716,30 @@ func TestMkdirSync(t *testing.T) {
 		t.Errorf("after a power cut: got %v, %v; want the directory", info, err)
 	}
 }
+
+// TestReclaimSpace follows the advice of the 507, after one key has used up the space for writes.
+func TestReclaimSpace(t *testing.T) {
+	t.Parallel()
+	c, _ := newVolumeCluster(t, 1, 160, withConfig("Storage", "MinFreeMiB", 32))
+	c.expectedErrors = []string{"disk nearly full"}
+	c.start()
+	n := c.nodes[0]
+	s := newShell(t, adminKey, n)
+	n.put(t, "app", "probe", "x")
+	for i := 0; ; i++ {
+		body := fmt.Sprintf(`{"value":"%d%s"}`, i, strings.Repeat("x", 500_000))
+		if n.request(t, "PUT", keyPath("job", "blob"), body).status == http.StatusInsufficientStorage {
+			break
+		}
+		time.Sleep(50 * time.Millisecond) // the node measures its files once a second
+	}
+	s.wantExit(0, "", "rm job blob")
+	s.wantExit(0, "", "redact job blob -y")
+	s.wantExit(1, "", "set app probe=y", "confman redact")
+
+	n.stop()
+	n.start()
+	c.waitReady()
+	s.wantExit(0, "", "set app probe=y")
+	c.verifyAuditLogs()
+}

@@ -49,6 +49,13 @@ export function assess() {
   const margin = spare ? `The cluster can tolerate ${count(spare, 'failure')}.` : 'One more failure would lose quorum.'
   const tolerance = total === 1 ? 'A single node cannot tolerate a failure.' : `${voters} are up. ${margin}`
   const isDegraded = nodes.some(node => !isReachable(node) || node.problems?.length)
+  const warned = nodes.filter(node => node.warnings?.length)
+  if (warned.length && !isDegraded) {
+    return {
+      tone: 'warning', title: `Check ${warned.map(node => node.id).join(', ')}`,
+      detail: `${warned.map(node => `${node.id}: ${node.warnings.join(', ')}.`).join(' ')} ${tolerance}`,
+    }
+  }
   return {
     tone: isDegraded ? 'warning' : 'success', title: isDegraded ? 'Degraded' : 'Healthy',
     detail: `${tolerance} Audit logs match on ${matching}.`,
@@ -57,7 +64,7 @@ export function assess() {
 
 function nodeRow(node, newest) {
   const isUp = isReachable(node), behind = newest - node.revision
-  const problems = node.problems ?? (isUp ? [] : ['unreachable'])
+  const problems = [...node.problems ?? (isUp ? [] : ['unreachable']), ...node.warnings ?? []]
   const role = node.role === 'nonvoter' ? 'replica' : node.role
   return h('tr', {id: 'node-' + node.id},
     h('th', {scope: 'row'}, h('i.dot', {class: !isUp ? 'danger' : problems.length ? 'warning' : 'success'}),

@@ -93,7 +93,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is out of disk space and rejects writes as leader."
-          description: "Free some space or grow the volume. Writes resume automatically."
+          description: "Grow the volume, and writes resume automatically. Or remove large keys with confman rm and confman redact, then restart each node."
       - alert: ConfmanCertificateExpires
         expr: confman_certificate_expiry_seconds - time() < 14 * 86400
         labels: {severity: warning}
@@ -113,6 +113,25 @@ groups:
         annotations:
           summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
+      - alert: ConfmanExpiredApiKeyInUse
+        expr: sum by (job) (increase(confman_expired_api_key_requests_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} is refusing a client whose API key has expired."
+          description: "The client gets no changes, and cannot start again. Find its principal in the logs, and extend the API key with confman key set NAME -expires 90d."
+      - alert: ConfmanClockSkew
+        expr: max by (job, peer) (abs(confman_clock_skew_seconds)) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.peer }} is {{ $value | humanizeDuration }} from the median of {{ $labels.job }}."
+          description: "As leader, it would end temporary changes at the wrong time. Check NTP on its machine."
+      - alert: ConfmanLogLinesDropped
+        expr: increase(confman_dropped_log_lines_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is dropping log lines."
+          description: "The reader of its standard error has stalled or exited, or the log's disk is full. With Audit.LogReads, the record of reads has a gap."
       - alert: ConfmanRolloutStopped
         expr: sum by (job) (max by (job, state) (confman_rollouts{state!="down"})) > 0
         for: 1m

@@ -107,3 +107,46 @@ tests:
             exp_annotations:
               summary: "2 instances without -rolling report a failure to confman."
               description: "The next restart may start them with bad settings. Find them in the web UI, or with confman programs NAMESPACE."
+
+  # These alerts last as long as their counter rises, and a little longer.
+  - interval: 1m
+    input_series:
+      - series: 'confman_expired_api_key_requests_total{job="confman", instance="node2"}'
+        values: 0x10 1+1x20 21x20
+      - series: 'confman_dropped_log_lines_total{job="confman", instance="node2"}'
+        values: 0x10 1+1x20 21x20
+    alert_rule_test:
+      - {alertname: ConfmanExpiredApiKeyInUse, eval_time: 9m}
+      - {alertname: ConfmanLogLinesDropped, eval_time: 9m}
+      - alertname: ConfmanExpiredApiKeyInUse
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: confman, severity: warning}
+            exp_annotations:
+              summary: "confman is refusing a client whose API key has expired."
+              description: "The client gets no changes, and cannot start again. Find its principal in the logs, and extend the API key with confman key set NAME -expires 90d."
+      - alertname: ConfmanLogLinesDropped
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {job: confman, instance: node2, severity: warning}
+            exp_annotations:
+              summary: "node2 is dropping log lines."
+              description: "The reader of its standard error has stalled or exited, or the log's disk is full. With Audit.LogReads, the record of reads has a gap."
+      - {alertname: ConfmanExpiredApiKeyInUse, eval_time: 45m}
+      - {alertname: ConfmanLogLinesDropped, eval_time: 45m}
+
+  # The alert names the node whose clock is wrong, in either direction, and not the leader.
+  - interval: 1m
+    input_series:
+      - series: 'confman_clock_skew_seconds{job="confman", instance="node1", peer="node2"}'
+        values: -7200x10
+      - series: 'confman_clock_skew_seconds{job="confman", instance="node1", peer="node3"}'
+        values: 59x10
+    alert_rule_test:
+      - alertname: ConfmanClockSkew
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: confman, peer: node2, severity: warning}
+            exp_annotations:
+              summary: "The clock of node2 is 2h 0m 0s from the median of confman."
+              description: "As leader, it would end temporary changes at the wrong time. Check NTP on its machine."

@@ -1,0 +1,280 @@
+// Tests of processes whose standard error has a reader that stalls or exits.
+
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"golang.org/x/sys/unix"
+)
+
+// A moodyReader is the other end of a logQueue. It accepts writes, holds them, or fails them.
+type moodyReader struct {
+	mu       sync.Mutex
+	resumed  chan struct{} // nil unless it has stalled
+	isBroken bool
+	text     bytes.Buffer
+}
+
+func (r *moodyReader) Write(b []byte) (int, error) {
+	r.mu.Lock()
+	resumed := r.resumed
+	r.mu.Unlock()
+	if resumed != nil {
+		<-resumed
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.isBroken {
+		return 0, syscall.EPIPE
+	}
+	return r.text.Write(b)
+}
+
+func (r *moodyReader) set(isStalled, isBroken bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isBroken = isBroken
+	if isStalled && r.resumed == nil {
+		r.resumed = make(chan struct{})
+	}
+	if !isStalled && r.resumed != nil {
+		close(r.resumed)
+		r.resumed = nil
+	}
+}
+
+// TestLogQueue plays random stalls and failures. Every line must arrive in order, or be counted at
+// the place where it is missing. None may be missing without a cause, and no caller may wait long.
+func TestLogQueue(t *testing.T) {
+	t.Parallel()
+	random := seededRand(t)
+	padding := strings.Repeat(".", maxQueuedLogBytes/16)
+	for round := range slowRounds(12, 100) {
+		synctest.Test(t, func(t *testing.T) {
+			reader := &moodyReader{}
+			var mu sync.Mutex
+			counted := 0
+			q := &logQueue{
+				out:       reader,
+				gapLine:   func(dropped int) []byte { return fmt.Appendf(nil, "gap %d\n", dropped) },
+				isOrderly: round%2 == 0,
+				onDrop: func(lines int) {
+					mu.Lock()
+					defer mu.Unlock()
+					counted += lines
+				},
+			}
+			var mayBeLost []bool // by line
+			write := func(isAtRisk bool) {
+				start := time.Now()
+				fmt.Fprintf(q, "line %d %s\n", len(mayBeLost), padding)
+				mayBeLost = append(mayBeLost, isAtRisk)
+				if waited := time.Since(start); waited > logPatience || waited > 0 && !q.isOrderly {
+					t.Fatalf("a write waited for %v", waited)
+				}
+				synctest.Wait()
+			}
+			for range 6 {
+				mood := random.IntN(3)
+				reader.set(mood == 1, mood == 2)
+				for i := range random.IntN(30) {
+					write(mood == 1 && i > 16 || mood == 2)
+				}
+				start := time.Now()
+				q.flush(logFlushTimeout)
+				if waited := time.Since(start); waited > logFlushTimeout {
+					t.Fatalf("flush waited for %v", waited)
+				}
+				reader.set(false, false)
+				synctest.Wait()
+			}
+			write(false)
+
+			next, missing := 0, 0
+			for line := range strings.Lines(reader.text.String()) {
+				fields := strings.Fields(line)
+				n, _ := strconv.Atoi(fields[1])
+				if fields[0] == "line" && n != next {
+					t.Fatalf("got line %d, want %d", n, next)
+				}
+				if fields[0] == "line" {
+					next++
+					continue
+				}
+				for range n {
+					if !mayBeLost[next] {
+						t.Fatalf("line %d was dropped although the queue had room", next)
+					}
+					next++
+					missing++
+				}
+			}
+			if next != len(mayBeLost) || counted != missing {
+				t.Errorf("%d of %d lines are accounted for; %d are missing, and %d were counted", next, len(mayBeLost), missing, counted)
+			}
+		})
+	}
+}
+
+// TestStalledLogReader gives a node a pipe that nobody reads, then a reader, and then none.
+func TestStalledLogReader(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, func(doc map[string]any) { doc["Audit"] = map[string]any{"LogReads": true} })
+	n := c.nodes[0]
+	logFile, pipe := n.log, filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	reader, err := os.OpenFile(pipe, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	writeFile(t, logFile, "")
+	n.args = append(n.args, "-log", "json")
+	n.log = pipe
+	n.start()
+	n.log = logFile
+	eventually(t, waitTimeout, n.checkReady)
+	dropped := func() int {
+		values, _ := metricsOf(t, n)
+		lines, _ := strconv.Atoi(values["confman_dropped_log_lines_total"])
+		return lines
+	}
+
+	long := strings.Repeat("k", maxKeyBytes) // fills the queue sooner
+	n.put(t, "app", long, "1")
+	for i := 0; dropped() == 0; i++ {
+		if i == 1000 {
+			t.Fatal("no line was dropped")
+		}
+		for range 100 {
+			n.request(t, "GET", keyPath("app", long), "")
+		}
+	}
+	n.put(t, "app", "A", "2")
+
+	reader.SetReadDeadline(time.Now().Add(waitTimeout))
+	var record struct {
+		Dropped int `json:"dropped"`
+	}
+	for lines := bufio.NewReader(reader); record.Dropped == 0; {
+		line, err := lines.ReadBytes('\n')
+		if err != nil {
+			t.Fatalf("no line counts the gap: %v", err)
+		}
+		if err := json.Unmarshal(line, &record); err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+	}
+	before := dropped()
+	if record.Dropped != before {
+		t.Errorf("the log counts %d dropped lines, and the metric %d", record.Dropped, before)
+	}
+
+	reader.Close()
+	n.put(t, "app", "A", "3")
+	eventually(t, waitTimeout, func() error {
+		if dropped() == before {
+			return fmt.Errorf("a line without a reader was not counted")
+		}
+		return nil
+	})
+	n.stop()
+}
+
+// fullPipe returns a pipe that has no room for another write.
+func fullPipe(t *testing.T) (r, w *os.File) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { r.Close(); w.Close() })
+	size, err := unix.FcntlInt(w.Fd(), unix.F_GETPIPE_SZ, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Write(bytes.Repeat([]byte{'\n'}, size))
+	return r, w
+}
+
+// TestRunOutlastsLogReader checks that run starts, restarts and stops its command, whatever has
+// become of the reader of its messages.
+func TestRunOutlastsLogReader(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	runConcurrently(t, []string{"stalled", "exited"}, func(t *testing.T, name string) {
+		ns := "log-reader-" + name
+		n.put(t, ns, "LEVEL", "first")
+		r, w := fullPipe(t)
+		if name == "exited" {
+			r.Close()
+		}
+		s := newShell(t, adminKey, n)
+		s.env = append(s.env, "CONFMAN_URL=http://user:password@"+n.api) // causes a message before all others
+
+		job := s.command("run", "-once", ns, "--", "printenv", "LEVEL")
+		job.Stderr = w
+		defer time.AfterFunc(waitTimeout, func() { r.Close() }).Stop()
+		if out, err := job.Output(); string(out) != "first\n" || err != nil {
+			t.Errorf("the job printed %q, %v", out, err)
+		}
+
+		svc := s.prepareService("-healthy", "1s", ns, "--", "sh", "-c", noteScript)
+		svc.cmd.Stderr = w
+		if err := svc.cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		defer svc.cmd.Process.Kill()
+		svc.waitForNote("first")
+		n.put(t, ns, "LEVEL", "second")
+		svc.waitForNote("second")
+		svc.stop(7)
+		if _, err := r.Stat(); err != nil && name == "stalled" {
+			t.Error("run waited until the reader had exited")
+		}
+	})
+}
+
+// TestSyncOutlastsLogReader checks that sync writes its object although its messages have no reader.
+func TestSyncOutlastsLogReader(t *testing.T) {
+	t.Parallel()
+	n, api := sharedNode(t), newFakeKubernetes()
+	server := httptest.NewTLSServer(api)
+	defer server.Close()
+	s := newShell(t, adminKey, n)
+	s.useKubernetes(server.Listener.Addr().String(), server.Certificate(), "shop", newFakeIssuer(t).sign(`{"sub": "system:serviceaccount:shop:sync"}`))
+	n.put(t, "log-reader-sync", "A", "0")
+	cmd := s.command("sync", "-serviceaccount", s.dir, "secret/web log-reader-sync")
+	_, cmd.Stderr = fullPipe(t)
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer cmd.Process.Kill()
+	for _, value := range []string{"1", "2"} {
+		n.put(t, "log-reader-sync", "A", value)
+		eventually(t, waitTimeout, func() error {
+			api.mu.Lock()
+			defer api.mu.Unlock()
+			if got := api.data(kubeName{kubeSecret, "web"}); got["A"] != value {
+				return fmt.Errorf("got the data %v, want A=%s", got, value)
+			}
+			return nil
+		})
+	}
+}
