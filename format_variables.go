@@ -208,15 +208,20 @@ type layeredVariable struct {
 func mergeByName(layers []map[string]string) map[string]layeredVariable {
 	merged := map[string]layeredVariable{}
 	for i, variables := range layers {
-		for name, value := range variables {
-			v := layeredVariable{value: value, layer: i}
-			if earlier, ok := merged[name]; ok {
-				v.overridden = append(earlier.overridden, earlier.layer)
-			}
-			merged[name] = v
-		}
+		mergeLayer(merged, i, variables)
 	}
 	return merged
+}
+
+// mergeLayer adds the variables of the next layer to merged.
+func mergeLayer(merged map[string]layeredVariable, layer int, variables map[string]string) {
+	for name, value := range variables {
+		v := layeredVariable{value: value, layer: layer}
+		if earlier, ok := merged[name]; ok {
+			v.overridden = append(earlier.overridden, earlier.layer)
+		}
+		merged[name] = v
+	}
 }
 
 // isProtectedVariable reports whether overriding a variable by accident would break most programs.

@@ -61,19 +61,13 @@ func (c *request) layersParam() (refs references, _ error) {
 	return refs, nil
 }
 
-// addVariables fills a page. It merges keys in place of values, and reads only the values that it adds.
-func (v *view) addVariables(p *page, refs references, stored []nsRevision) (err error) {
-	keys := make([]map[string]string, len(stored))
-	for i, at := range stored {
-		if keys[i], err = v.variableKeys(at); err != nil {
-			return err
-		}
+// addVariables fills a page. It reads only the values that it adds.
+func (v *view) addVariables(p *page, refs references, stored []nsRevision) error {
+	merged, err := v.mergeKeys(stored, p.from, p.limit+1) // the extra name starts the next page
+	if err != nil {
+		return err
 	}
-	merged := mergeByName(keys)
 	for _, name := range slices.Sorted(maps.Keys(merged)) {
-		if name < p.from {
-			continue
-		}
 		winner := merged[name]
 		r, err := v.recordAt(stored[winner.layer].ns, winner.value, stored[winner.layer].rev)
 		if err != nil {
@@ -89,6 +83,33 @@ func (v *view) addVariables(p *page, refs references, stored []nsRevision) (err 
 		}
 	}
 	return nil
+}
+
+// mergeKeys merges layers, with keys in place of values, and returns the first count variables that
+// are not before from. It holds only those and one layer at a time, however many layers there are.
+func (v *view) mergeKeys(layers []nsRevision, from string, count int) (map[string]layeredVariable, error) {
+	merged := map[string]layeredVariable{}
+	for i, layer := range layers {
+		keys, err := v.variableKeys(layer)
+		if err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(keys, func(name, _ string) bool { return name < from })
+		keepFirst(keys, count)
+		mergeLayer(merged, i, keys)
+		keepFirst(merged, count) // a later layer cannot move a name forward
+	}
+	return merged, nil
+}
+
+// keepFirst removes all but the count lowest names from m.
+func keepFirst[V any](m map[string]V, count int) {
+	if len(m) <= count {
+		return
+	}
+	for _, name := range slices.Sorted(maps.Keys(m))[count:] {
+		delete(m, name)
+	}
 }
 
 // variableKeys returns the key behind each variable that a layer gives an application. A deleted
