@@ -681,7 +681,7 @@ var extraErrorStatuses = map[string][]int{
 	"DELETE /api/v1/namespaces/{ns}":    {404, 409, 412},
 	"GET /api/v1/namespaces/{ns}/keys":  {404, 410, 412},
 	"GET /api/v1/audit/{ns}":            {404, 410},
-	"GET /api/v1/variables":             {404, 409, 410},
+	"GET /api/v1/variables":             {404, 409, 410, 412},
 	"GET /api/v1/audit":                 {410},
 	"POST /api/v1/redact/{ns}":          {404, 409, 412},
 	"GET /api/v1/verify":                {410},

@@ -1,5 +1,5 @@
-// This file serves GET /api/v1/variables, which merges layers as "confman get -where" does. It neither
-// decrypts nor expands.
+// This file serves GET /api/v1/variables, which merges layers as "confman get -where" does, and
+// lets a client watch the result. It neither decrypts nor expands.
 
 package main
 
@@ -16,6 +16,7 @@ type variableItem struct {
 	Layer     string   `json:"layer"`     // that wins
 	Key       string   `json:"key"`       // in that layer
 	Overrides []string `json:"overrides"` // the other layers that have the variable, in order
+	Secret    bool     `json:"secret"`    // Value is a ciphertext
 }
 
 // listVariables lists the merged variables of ?layers by name.
@@ -25,6 +26,10 @@ func (s *server) listVariables(c *request) error {
 		return err
 	}
 	p, err := c.parsePage('v', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
@@ -42,7 +47,55 @@ func (s *server) listVariables(c *request) error {
 			return err
 		}
 	}
-	return s.sendPage(c, fresh, p, func(v *view) error { return v.addVariables(p, refs, stored) })
+	return s.sendPage(c, fresh, p, func(v *view) error {
+		if err := c.checkLayers(v, cond, refs, stored); err != nil {
+			return err
+		}
+		return v.addVariables(p, refs, stored)
+	})
+}
+
+// checkLayers sets the ETag and evaluates cond, without reading any key. The ETag is the highest
+// revision of any layer. A change gets a revision above all others, so it always raises the ETag.
+// A layer at a relative time can change without that, and leaves the result without an ETag.
+func (c *request) checkLayers(v *view, cond condition, refs references, stored []nsRevision) error {
+	var etag uint64
+	for _, layer := range stored {
+		if err := v.checkNamespaceExisted(layer.ns); err != nil {
+			return cond.checkMissing(err)
+		}
+		rev := layer.rev
+		if rev == latestRevision {
+			rev = v.namespace(layer.ns).Revision // of its deletion, if it is deleted
+		}
+		etag = max(etag, rev)
+	}
+	if slices.ContainsFunc(refs, reference.isRelative) {
+		return checkUntagged(c.r, true)
+	}
+	c.setETag(etag)
+	if !cond.isSet() {
+		return nil
+	}
+	return cond.checkRead(v.currentAt(etag))
+}
+
+// watchLayers is the watch of a long poll for ?layers.
+func watchLayers(c *request) (w watch, _ error) {
+	refs, err := c.layersParam()
+	if err != nil {
+		return w, err
+	}
+	for _, ref := range refs {
+		if ref.isRelative() {
+			return w, errBadRequest.errorf("wait cannot follow a layer at a relative time; pin %s to a revision", ref.ns)
+		}
+		w.topics = append(w.topics, ref.ns)
+		if !ref.isPast() {
+			w.namespaces = append(w.namespaces, ref.ns)
+		}
+	}
+	return w, nil
 }
 
 // layersParam parses ?layers, each of which the caller must be able to read.
@@ -75,6 +128,7 @@ func (v *view) addVariables(p *page, refs references, stored []nsRevision) error
 		}
 		e := r.entry()
 		item := variableItem{Name: name, Value: typedValue{e.Value, e.Type}.text(), Layer: refs[winner.layer].String(), Key: e.Key}
+		item.Secret = isEncrypted(e.Value)
 		for _, i := range winner.overridden {
 			item.Overrides = append(item.Overrides, refs[i].String())
 		}
@@ -115,9 +169,6 @@ func keepFirst[V any](m map[string]V, count int) {
 // variableKeys returns the key behind each variable that a layer gives an application. A deleted
 // namespace has none.
 func (v *view) variableKeys(layer nsRevision) (map[string]string, error) {
-	if err := v.checkNamespaceExisted(layer.ns); err != nil {
-		return nil, err
-	}
 	records, err := v.entriesAt(layer.ns, "", "", layer.rev)
 	if err != nil {
 		return nil, err

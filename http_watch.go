@@ -16,9 +16,25 @@ import (
 	"time"
 )
 
+// A watch is what a long poll follows.
+type watch struct {
+	topics     []string // of the notifier
+	namespaces []string // where the report in Confman-Running is listed
+}
+
+func watchEntry(c *request) (watch, error) {
+	return watch{[]string{entryTopic(c)}, []string{c.ns}}, nil
+}
+
+func watchNamespace(c *request) (watch, error) {
+	return watch{[]string{c.ns}, []string{c.ns}}, nil
+}
+
+func entryTopic(c *request) string { return string(entryKey(c.ns, c.key)) }
+
 // withLongPoll turns a read into a long poll if the request has ?wait. While read would respond
-// with 304 Not Modified or 404 Not Found, the request blocks and retries whenever its topic changes.
-func (s *server) withLongPoll(topic func(*request) string, read handler) handler {
+// with 304 Not Modified or 404 Not Found, the request blocks and retries whenever a topic changes.
+func (s *server) withLongPoll(watchOf func(*request) (watch, error), read handler) handler {
 	return func(c *request) error {
 		if !c.query.Has("wait") {
 			return read(c)
@@ -35,7 +51,11 @@ func (s *server) withLongPoll(topic func(*request) string, read handler) handler
 		if err != nil {
 			return err
 		}
-		unregister, err := s.registerProgram(c, cond.None)
+		w, err := watchOf(c)
+		if err != nil {
+			return err
+		}
+		unregister, err := s.registerProgram(c, w.namespaces, cond.None)
 		if err != nil {
 			return err
 		}
@@ -44,7 +64,7 @@ func (s *server) withLongPoll(topic func(*request) string, read handler) handler
 			return err
 		}
 
-		return s.longPoll(c, topic(c), timeout, func(last bool) (done bool, err error) {
+		return s.longPoll(c, w.topics, timeout, func(last bool) (done bool, err error) {
 			err = read(c)
 			// If the client sent an ETag, a 404 is news: the resource was deleted.
 			unchanged := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
@@ -55,10 +75,6 @@ func (s *server) withLongPoll(topic func(*request) string, read handler) handler
 		})
 	}
 }
-
-func entryTopic(c *request) string { return string(entryKey(c.ns, c.key)) }
-
-func namespaceTopic(c *request) string { return c.ns }
 
 // awaitETags waits until this node has applied the revisions in If-None-Match. The client may have
 // got them from another node, and a long poll must never show it an older state.
@@ -73,10 +89,10 @@ func (s *server) awaitETags(c *request, etags *etagList, timeout time.Duration) 
 	return err
 }
 
-// longPoll runs a long poll: it calls try immediately and after every change to topic, until try is
-// done. When the request times out or the node shuts down, it calls try once more with last set.
+// longPoll runs a long poll: it calls try immediately and after every change to a topic, until try
+// is done. When the request times out or the node shuts down, it calls try once more with last set.
 // Limits.MaxWait caps the timeout.
-func (s *server) longPoll(c *request, topic string, timeout time.Duration, try func(last bool) (done bool, err error)) error {
+func (s *server) longPoll(c *request, topics []string, timeout time.Duration, try func(last bool) (done bool, err error)) error {
 	release, err := s.acquireWatchSlot(c, &s.streams.polls)
 	if err != nil {
 		return err
@@ -84,8 +100,8 @@ func (s *server) longPoll(c *request, topic string, timeout time.Duration, try f
 	defer release()
 	timeout = min(timeout, s.cfg.longPollLimit())
 	c.extendDeadline(timeout)
-	changed := s.store.notifier.subscribe(topic)
-	defer s.store.notifier.unsubscribe(topic, changed)
+	changed := s.store.notifier.subscribe(topics...)
+	defer s.store.notifier.unsubscribe(changed, topics...)
 	expired := time.After(min(time.Until(c.start.Add(timeout)), c.caller.maxWait()))
 
 	for last := false; ; {
@@ -181,7 +197,7 @@ func (s *server) streamEvents(c *request) error {
 	}
 	defer release()
 	changed := s.store.notifier.subscribe(c.ns)
-	defer s.store.notifier.unsubscribe(c.ns, changed)
+	defer s.store.notifier.unsubscribe(changed, c.ns)
 	fresh, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
