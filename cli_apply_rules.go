@@ -132,8 +132,11 @@ func (p plan) ruleProblems(sets []*ruleSet, cache *ruleCache) (problems, notes [
 		default:
 			problems = append(problems, p.violations(d, sets, cache)...)
 			for _, set := range sets {
-				if set.covers(p.ns) && set.isTooLarge(d.Key, d.To.Value) {
-					notes = append(notes, set.uncheckedNote(d.Key, d.To.Value))
+				if !set.covers(p.ns) {
+					continue
+				}
+				if note := set.uncheckedNote(d.Key, d.To.Value, cache.compile); note != "" {
+					notes = append(notes, note)
 				}
 			}
 		}

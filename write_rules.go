@@ -8,8 +8,8 @@
 // The leader checks a change against its current rules before proposing it. The state machine never
 // evaluates rules, so no expression can make nodes diverge.
 //
-// Matching takes time proportional to the size of the expression times the size of the value. Both
-// are bounded, so a slow expression cannot block other requests.
+// Matching takes time proportional to the size of the expression times the size of the value. That
+// product is bounded, so a slow expression cannot block other requests.
 
 package main
 
@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/big"
 	"regexp"
 	"regexp/syntax"
@@ -136,8 +137,8 @@ func (s *server) checkValues(w write, values map[string]string, sets []*ruleSet)
 			if text, violated := set.violatedRule(key, values[key], compile); violated {
 				violations = append(violations, set.violationMessage(key, text))
 			}
-			if set.isTooLarge(key, values[key]) {
-				notes = append(notes, set.uncheckedNote(key, values[key]))
+			if note := set.uncheckedNote(key, values[key], compile); note != "" {
+				notes = append(notes, note)
 			}
 			if err := w.checkActive(); err != nil {
 				return nil, nil, err
@@ -258,6 +259,7 @@ func (s *server) ruleNotes(ns string) []string {
 // large to be checked. complete is false if it could not check them all before the deadline.
 func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys, tooLarge []string, complete bool) {
 	hasTime := func() bool { return time.Now().Before(deadline) }
+	compile := s.rules.compileWhile(hasTime)
 	for _, ns := range namespaces {
 		// Matching can be slow, so do it outside the transaction.
 		entries, err := inView(s.store, func(v *view) (entries []*entry) {
@@ -272,14 +274,15 @@ func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.
 			return keys, tooLarge, false
 		}
 		for _, e := range entries {
-			_, violated := set.violatedRule(e.Key, e.Value, s.rules.compileWhile(hasTime))
+			_, violated := set.violatedRule(e.Key, e.Value, compile)
+			isUnchecked := set.uncheckedNote(e.Key, e.Value, compile) != ""
 			if !hasTime() {
 				return keys, tooLarge, false
 			}
 			if violated {
 				keys = append(keys, truncate(e.Key, 100)+" in "+ns)
 			}
-			if set.isTooLarge(e.Key, e.Value) {
+			if isUnchecked {
 				tooLarge = append(tooLarge, truncate(e.Key, 100)+" in "+ns)
 			}
 		}
@@ -439,29 +442,32 @@ func (set *ruleSet) covers(ns string) bool { return set.ns != ns && set.targets.
 // meaning there.
 func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
 
-// violatedRule returns the source text of the first rule that value violates. Secrets and values
-// longer than maxRuleBytes are not checked.
+// violatedRule returns the source text of the first rule that value violates. It does not check
+// secrets, and skips the rules for which value is too large; see uncheckedNote.
 func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, violated bool) {
-	if isEncrypted(value) || len(value) > maxRuleBytes {
+	if isEncrypted(value) {
 		return "", false
 	}
 	for _, text := range set.byName[envName(key)] {
-		if !compile(text).allows(value) {
+		if r := compile(text); len(value) <= r.maxCheckedBytes() && !r.allows(value) {
 			return text, true
 		}
 	}
 	return "", false
 }
 
-// isTooLarge reports whether a rule would apply to value if it were shorter.
-func (set *ruleSet) isTooLarge(key, value string) bool {
-	return len(value) > maxRuleBytes && !isEncrypted(value) && set.byName[envName(key)] != nil
-}
-
-// uncheckedNote describes a value for which isTooLarge is true.
-func (set *ruleSet) uncheckedNote(key, value string) string {
-	return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, over the limit of %d",
-		truncate(key, 100), set.ns, len(value), maxRuleBytes)
+// uncheckedNote returns a warning if value is too large for one of its rules, and "" otherwise.
+func (set *ruleSet) uncheckedNote(key, value string, compile func(text string) *rule) string {
+	if isEncrypted(value) || len(value) <= maxRuleBytes {
+		return ""
+	}
+	for _, text := range set.byName[envName(key)] {
+		if limit := compile(text).maxCheckedBytes(); len(value) > limit {
+			return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, "+
+				"over the limit of %d for that regular expression", truncate(key, 100), set.ns, len(value), limit)
+		}
+	}
+	return ""
 }
 
 // violationMessage describes a violated rule. It never includes the value.
@@ -516,10 +522,10 @@ func rangeHint(text string) string {
 }
 
 const (
-	// maxRuleBytes limits the length of a rule, and of the values that are checked.
+	// maxRuleBytes limits the length of a rule, and of a number in a range.
 	maxRuleBytes = 4 << 10
 	// maxRegexpSteps limits the size of an expression with its repetitions expanded. At this size
-	// the slowest match takes a fraction of a second.
+	// the slowest match of maxRuleBytes takes a fraction of a second.
 	maxRegexpSteps = 5_000
 
 	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
@@ -532,6 +538,7 @@ const (
 type rule struct {
 	min, max *big.Rat       // bounds of a range; otherwise nil
 	re       *regexp.Regexp // nil for a range or an invalid rule
+	steps    int            // size of re; see regexpSize
 	size     int            // upper estimate of the memory that the rule retains, in bytes
 	err      error          // why the rule is invalid; set by ruleCache.compile
 }
@@ -574,6 +581,7 @@ func parseRule(text string) (*rule, error) {
 	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
 	expr := `()\A(?:` + tree.String() + `)\z` // not text, which may end inside \Q
 	r.size += len(expr) + steps*bytesPerStep + runes*bytesPerRune
+	r.steps = steps
 	r.re, err = regexp.Compile(expr)
 	return r, err
 }
@@ -596,10 +604,20 @@ func regexpSize(tree *syntax.Regexp) (steps, runes int) {
 	return steps, runes
 }
 
+// maxCheckedBytes returns the size of the largest value that may be passed to allows. It is at least
+// maxRuleBytes, and more for a smaller expression.
+func (r *rule) maxCheckedBytes() int {
+	if r.re == nil {
+		return math.MaxInt
+	}
+	return maxRegexpSteps * maxRuleBytes / r.steps
+}
+
 // allows reports whether value satisfies the rule.
 func (r *rule) allows(value string) bool {
 	if r.min != nil {
-		if !decimalPattern.MatchString(value) {
+		// Parsing takes quadratic time: half a minute for a million digits.
+		if len(value) > maxRuleBytes || !decimalPattern.MatchString(value) {
 			return false
 		}
 		n, _ := new(big.Rat).SetString(value)

@@ -82,6 +82,42 @@ func TestParseRule(t *testing.T) {
 	}
 }
 
+// TestRulesOnLargeValues checks which large values violate a rule, and which are left unchecked.
+func TestRulesOnLargeValues(t *testing.T) {
+	t.Parallel()
+	const budget = maxRegexpSteps * maxRuleBytes
+	number := func(size int) string { return strings.Repeat("0", size-1) + "7" }
+	literal := strings.Repeat("a", 1000) // one step for each letter
+	for _, tt := range []struct {
+		rules               []string
+		value               string
+		violated, unchecked bool
+	}{
+		{[]string{"1..100"}, number(maxRuleBytes), false, false},
+		{[]string{"1..100"}, number(maxRuleBytes + 1), true, false},
+		{[]string{"1..100"}, strings.Repeat("x", 5000), true, false},
+		{[]string{"1..100"}, strings.Repeat("9", maxValueBytes), true, false}, // would take minutes to parse
+		{[]string{"1..100"}, secretHeader + number(5000), false, false},
+		{[]string{"[0-9]+"}, number(100_000), false, false},
+		{[]string{"[0-9]+"}, number(100_000) + "x", true, false},
+		{[]string{literal}, number(budget / 1000), true, false},
+		{[]string{literal}, number(budget/1000 + 1), false, true},
+		{[]string{literal}, secretHeader + number(budget/1000), false, false},
+		{[]string{literal, "1..100"}, number(100_000), true, true},
+		{[]string{"[0-9]+", literal}, number(100_000), false, true},
+		{[]string{"(invalid"}, number(100_000), true, false},
+	} {
+		var cache ruleCache
+		set := &ruleSet{byName: map[string][]string{"K": tt.rules}}
+		_, violated := set.violatedRule("K", tt.value, cache.compile)
+		note := set.uncheckedNote("K", tt.value, cache.compile)
+		if violated != tt.violated || (note != "") != tt.unchecked {
+			t.Errorf("%.20q with %d bytes: got violated %t and note %q, want %t and %t",
+				tt.rules, len(tt.value), violated, note, tt.violated, tt.unchecked)
+		}
+	}
+}
+
 // TestRangeHint checks which rules are taken for a mistyped range.
 func TestRangeHint(t *testing.T) {
 	t.Parallel()

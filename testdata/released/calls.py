@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
-from replay import ADMIN_KEY, READER_KEY, Result, json_or_text, replay_script
+from replay import ADMIN_KEY, READER_KEY, Result, json_or_text, parse_script, replay_script
 
 LATEST = "f4ec7a0"
 
@@ -103,6 +103,16 @@ def replay_requests(source: Path, server: Path, skipped: set[str]) -> Results:
         for script in sorted(source.glob("testdata/api/*.txt")):
             results.update(replay_script(script, url, skipped))
     return results
+
+
+def write_names(source: Path) -> set[str]:
+    """Return the names of the release's requests that can take a revision."""
+    return {
+        f"testdata/api/{script.name}:{request.line}"
+        for script in source.glob("testdata/api/*.txt")
+        for request in parse_script(script.read_text())
+        if request.method not in ("GET", "HEAD")
+    }
 
 
 def read_commands(release: str) -> dict[str, str]:
@@ -199,11 +209,13 @@ def compare_release(release: str, work: Path) -> int:
     new_corrections = corrections(ROOT) - corrections(source)
     accepted = {line.split(" ")[0] for line in new_corrections}
 
-    expected = replay_requests(source, old, set())
+    # A write that only one version accepts would shift every later revision.
+    corrected_writes = accepted & write_names(source)
+    expected = replay_requests(source, old, corrected_writes)
     malformed = {name for name, result in expected.items() if result.status in MALFORMED}
     for name in malformed:
         del expected[name]
-    actual = replay_requests(source, new, malformed)
+    actual = replay_requests(source, new, malformed | corrected_writes)
     failed = compare(expected, actual, accepted)
     total = len(expected)
 
