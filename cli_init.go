@@ -192,6 +192,10 @@ func (c *initCmd) readConfig(dir string) (text []byte, cfg *config, err error) {
 	if cfg, err = parseConfig(configFileName, text, ""); err != nil {
 		return nil, nil, err
 	}
+	if cfg.Cluster.Members != nil {
+		return nil, nil, usageErrorf("%s has Cluster.Members, which init cannot edit; replace it with Cluster.Nodes",
+			filepath.Join(dir, configFileName))
+	}
 	if c.noTLS && cfg.Tls.Cert != "" {
 		return nil, nil, usageErrorf("%s already configures a certificate; remove its Tls section to use -http",
 			filepath.Join(dir, configFileName))

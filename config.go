@@ -48,6 +48,9 @@ type config struct {
 		NodeId string       `json:"NodeId"` // this node's ID in Nodes; -node overrides it
 		Nodes  []nodeConfig `json:"Nodes"`
 		Listen string       `json:"Listen"` // host to listen on; defaults to the node's Address
+		// Members is a short form of Nodes; see expandMembers.
+		Members   []string `json:"Members"`
+		ColdStart bool     `json:"ColdStart"` // ignored; empty nodes bootstrap automatically
 		// A follower starts an election after hearing nothing from the leader for between one and
 		// two times LowerElectionTimeout.
 		LowerElectionTimeout int  `json:"LowerElectionTimeout"`
@@ -254,12 +257,60 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
 		return nil, usageErrorf("%s: %s: null is not allowed; set a value or omit the field", path, name)
 	}
+	if err := c.expandMembers(); err != nil {
+		return nil, usageErrorf("%s: %v", path, err)
+	}
 	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID())
 	if err := c.validate(); err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
 	c.resolvePaths(filepath.Dir(path))
 	return c, nil
+}
+
+// memberRaftOffset is how far the Raft port of a node in Cluster.Members is above its API port.
+const memberRaftOffset = 1000
+
+// expandMembers derives Cluster.Nodes from Cluster.Members, which lists the API URLs of node1,
+// node2 and so on.
+func (c *config) expandMembers() error {
+	switch {
+	case c.Cluster.Members == nil:
+		return nil
+	case c.Cluster.Nodes != nil:
+		return errors.New("Cluster.Members: cannot be combined with Cluster.Nodes; keep only Nodes")
+	case len(c.Cluster.Members) == 0:
+		return errors.New("Cluster.Members: empty; list the URL of every node")
+	}
+	for i, member := range c.Cluster.Members {
+		n, err := parseMemberURL(member, c.scheme())
+		if err != nil {
+			return fmt.Errorf("Cluster.Members[%d]: %w", i, err)
+		}
+		n.Id = fmt.Sprintf("node%d", i+1)
+		if err := n.validate(c.Cluster.Nodes); err != nil {
+			return fmt.Errorf("Cluster.Members[%d]: %w", i, err)
+		}
+		c.Cluster.Nodes = append(c.Cluster.Nodes, n)
+	}
+	return nil
+}
+
+// parseMemberURL parses an item of Cluster.Members, which must start with scheme. The error never
+// quotes the text, which may be a sign-in link.
+func parseMemberURL(text, scheme string) (n nodeConfig, _ error) {
+	u, err := url.Parse(text)
+	if err != nil || u.Host == "" || !strings.EqualFold(strings.TrimSuffix(text, "/"), u.Scheme+"://"+u.Host) {
+		return n, fmt.Errorf("expected only a scheme, host and port, as in %slocalhost:5000", scheme)
+	}
+	if u.Scheme+"://" != scheme {
+		return n, fmt.Errorf("must start with %s; use https:// with Tls, and http:// without", scheme)
+	}
+	port, err := strconv.Atoi(u.Port())
+	if err != nil {
+		return n, fmt.Errorf("missing a valid port, as in %slocalhost:5000", scheme)
+	}
+	return nodeConfig{Address: u.Hostname(), ApiPort: port, RaftPort: port + memberRaftOffset}, nil
 }
 
 // resolvePaths resolves the relative paths in the configuration. It prefers the working directory,
@@ -525,6 +576,9 @@ func (c *config) validateCluster() error {
 		}
 	}
 	if c.Cluster.NodeId != "" && c.self().Id == "" {
+		if c.Cluster.Members != nil {
+			return fmt.Errorf("Cluster.NodeId: %q is not one of Cluster.Members, which are node1 to node%d", c.Cluster.NodeId, len(nodes))
+		}
 		return fmt.Errorf("Cluster.NodeId: %q is not one of Cluster.Nodes", c.Cluster.NodeId)
 	}
 	if b := c.Cluster.Bootstrap; b != "" && b != bootstrapAll {

@@ -65,6 +65,65 @@ func TestSampleConfig(t *testing.T) {
 	}
 }
 
+// membersConfig lists its nodes in Cluster.Members.
+const membersConfig = `{"Cluster": {"members": ["http://localhost:5000", "http://localhost:5001", "http://localhost:5002"],
+   "lowerElectionTimeout": 150, "upperElectionTimeout": 300, "requestTimeout": 5000, "coldStart": false},
+ "Storage": {"DataPath": "./data"},
+ "Auth": {"ApiKeys": [{"Key": "confman_dev_abc123", "Name": "Development", "Principal": "dev@local", "Role": "admin"}]}}`
+
+// TestMembers checks the nodes that Cluster.Members stands for, and the members that are refused.
+// The example in docs/reference/configuration.md starts such a cluster.
+func TestMembers(t *testing.T) {
+	t.Parallel()
+	parse := func(id string, replacements ...string) (*config, error) {
+		return parseConfig("sample.json", []byte(strings.NewReplacer(replacements...).Replace(membersConfig)), id)
+	}
+	const second, tls = "http://localhost:5001", `"Tls": {"Cert": "api.crt", "Key": "api.key"}, "Storage"`
+	for _, tc := range []struct {
+		replacements []string
+		want         nodeConfig
+	}{
+		{nil, nodeConfig{"node1", "localhost", 5000, 6000}},
+		{nil, nodeConfig{"node3", "localhost", 5002, 6002}},
+		{[]string{"false", "true"}, nodeConfig{"node2", "localhost", 5001, 6001}},
+		{[]string{second, "HTTP://[::1]:80/"}, nodeConfig{"node2", "::1", 80, 1080}},
+		{[]string{"http:", "https:", `"Storage"`, tls}, nodeConfig{"node2", "localhost", 5001, 6001}},
+	} {
+		c, err := parse(tc.want.Id, tc.replacements...)
+		if err != nil || c.self() != tc.want || len(c.Cluster.Nodes) != 3 {
+			t.Errorf("with %q: got %+v, %v; want three nodes, with %+v", tc.replacements, c, err, tc.want)
+		}
+	}
+	for _, tc := range []struct{ old, new, want string }{
+		{`"members"`, `"Nodes": [], "members"`, "Cluster.Members: cannot be combined"},
+		{`"http://localhost:5000", "` + second + `", "http://localhost:5002"`, "", "Cluster.Members: empty"},
+		{second, "http://localhost", "Cluster.Members[1]: missing a valid port"},
+		{second, "http://localhost:", "Cluster.Members[1]: missing a valid port"},
+		{second, "https://localhost:5001", "Cluster.Members[1]: must start with http://"},
+		{`"Storage"`, tls, "Cluster.Members[0]: must start with https://"},
+		{second, "localhost:5001", "Cluster.Members[1]: expected only"},
+		{second, second + "/confman", "Cluster.Members[1]: expected only"},
+		{second, second + "/#key=abc123", "Cluster.Members[1]: expected only"},
+		{second, "http://dev:abc123@localhost:5001", "Cluster.Members[1]: expected only"},
+		{second, "http://0.0.0.0:5001", "Cluster.Members[1]: Address: "},
+		{second, "http://localhost:5000", "Cluster.Members[1]: ApiPort: localhost:5000 is already used"},
+		{second, "http://localhost:4000", "Cluster.Members[1]: RaftPort: localhost:5000 is already used"},
+		{second, "http://localhost:65000", "Cluster.Members[1]: RaftPort: 66000 must be"},
+	} {
+		_, err := parse("node1", tc.old, tc.new)
+		wantConfigError(t, err, tc.want)
+	}
+	_, err := parse("node4")
+	wantConfigError(t, err, "node1 to node3")
+
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, configFileName), membersConfig)
+	skipIfShort(t)
+	if code, _, stderr := runNode(t, dir, "init", "10.0.1.10"); code != 2 || !strings.Contains(stderr, "Cluster.Members") {
+		t.Errorf("init: got exit status %d, %s; want it to refuse the file", code, stderr)
+	}
+}
+
 // TestMinimalConfig checks that the error for a missing file suggests a working configuration, and
 // that Cluster.NodeId is inferred where possible.
 func TestMinimalConfig(t *testing.T) {
@@ -283,7 +342,7 @@ func TestInvalidConfig(t *testing.T) {
 		{cluster, `"Bootstrap": "any", ` + cluster, "Cluster.Bootstrap: invalid value"},
 		{cluster, `"Forward": null, ` + cluster, "Cluster.Forward: null"},
 		{`"Auth": {`, `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "github", "Url": "https://token.actions.githubusercontent.com"}], `, "Auth.Issuers[0].Claims: missing"},
-		{cluster, `"members": ["10.0.1.10:5000"], ` + cluster, "Cluster.members: unknown field"},
+		{cluster, `"members": ["10.0.1.10:5000"], ` + cluster, "Cluster.Members: cannot be combined with Cluster.Nodes"},
 		{sampleConfig, `{"Cluster": {"NodeId": "node1"}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
 		{sampleConfig, `{"Cluster": {"NodeId": "node1", "Nodes": []}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
 		{`"ApiKeys": [` + "\n    " + key + "\n  ]", "", "Auth.ApiKeys: missing"},
