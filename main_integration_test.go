@@ -104,6 +104,7 @@ printf '#!/bin/sh\ngrep -q "environment:.*DB_POOL" ~/first-week/compose.yaml && 
 chmod +x docker
 `,
 	"docs/reference/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
+	"docs/http.md":                   "REPOSITORY=$OLDPWD\n" + singleNodeScript,
 	"docs/operations.md":             threeNodesScript,
 	"docs/recovery.md":               threeNodesScript,
 	// The page starts its own server, with the provider that it shows.
@@ -235,19 +236,6 @@ ssh() { on "$1" "${*:2}"; }
 const shopProgramScript = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
 chmod +x /usr/local/bin/shop
 `
-
-// manualWatchLoops returns the example watch loops in docs/reference/api.md, by language.
-func manualWatchLoops(t *testing.T) map[string]string {
-	t.Helper()
-	all := map[string]string{}
-	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/reference/api.md"), -1) {
-		all[m[1]] = m[2]
-	}
-	if len(all) != 2 {
-		t.Fatalf("docs/reference/api.md has %d watch loops, want 2", len(all))
-	}
-	return all
-}
 
 // fakeSystemdMachineScript is isolatedMachineScript with the systemctl stub from testdata.
 const fakeSystemdMachineScript = isolatedMachineScript + `cp "$REPOSITORY/testdata/systemctl" /usr/bin/systemctl

@@ -158,7 +158,7 @@ var clientGenerators = map[string]struct {
 	},
 	"openapi-typescript": {
 		[][]string{npmInstall("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20")},
-		[][]string{{"npx", "tsc", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "main.ts", "loop.ts"}},
+		[][]string{{"npx", "tsc", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "main.ts"}},
 		[]string{"node", "main.js"},
 	},
 	"nswag": {
@@ -198,7 +198,6 @@ func TestClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		writeFile(t, filepath.Join(dir, "openapi.json"), string(openapiJSON))
-		writeFile(t, filepath.Join(dir, "loop.ts"), manualWatchLoops(t)["ts"]) // type-check the manual's loop too
 		for _, command := range gen.install {
 			installTool(t, dir, command...)
 		}

@@ -5,7 +5,6 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"crypto/x509"
@@ -23,7 +22,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -424,56 +422,159 @@ func TestManualProposalMessage(t *testing.T) {
 	mustContain(t, <-messages, "ops@test", "web", "confman approve "+id)
 }
 
-// A loopProcess is a process that runs one of the manual's watch loops. It watches the key NUMBER,
-// which the test only ever increments.
-type loopProcess struct {
-	name string
-	cmd  *exec.Cmd
-
-	mu            sync.Mutex // guards the fields below
-	current       int
-	regressions   []string // each time NUMBER failed to increase
-	output        []string
-	expectRestore bool // allow one decrease, caused by a restore
+// A manualClient is a process that runs the client in docs/http.md.
+type manualClient struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	output string        // the file that holds its standard output
+	exited chan struct{} // closed when it has exited
 }
 
-var numberPattern = regexp.MustCompile(`NUMBER\W+(\d+)`)
-
-// readOutput records the process's output until EOF.
-func (l *loopProcess) readOutput(out io.Reader) {
-	for lines := bufio.NewScanner(out); lines.Scan(); {
-		l.mu.Lock()
-		l.output = append(l.output, lines.Text())
-		if m := numberPattern.FindStringSubmatch(lines.Text()); m != nil {
-			number, _ := strconv.Atoi(m[1]) // the pattern matches only digits
-			if number <= l.current && !l.expectRestore {
-				l.regressions = append(l.regressions, fmt.Sprintf("from %d to %d", l.current, number))
-			}
-			if number < l.current {
-				l.expectRestore = false
-			}
-			l.current = number
-		}
-		l.mu.Unlock()
-	}
-}
-
-// TestManualLoops runs the manual's watch loops while nodes are stopped, killed and paused, and
-// while the cluster is restored from a backup. After each fault the loops must reach the latest
-// value, and only the restore may take them back to an older one.
-func TestManualLoops(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
+// startManualClient starts the client in dir, which holds its cache.
+func startManualClient(t *testing.T, c *cluster, dir, key string) *manualClient {
+	t.Helper()
 	var urls []string
 	for _, n := range c.nodes {
 		urls = append(urls, n.url)
 	}
+	program := found(text(t, "docs/http.md"), "(?ms)^```python\n(.*?)^```")[0]
+	out, err := os.CreateTemp(dir, "output")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+	m := &manualClient{t, exec.Command("python3", "-c", program), out.Name(), make(chan struct{})}
+	m.cmd.Dir = dir
+	m.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+key)
+	m.cmd.Stdout = out
+	m.cmd.Stderr = t.Output()
+	if err := m.cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		m.cmd.Wait()
+		close(m.exited)
+	}()
+	t.Cleanup(m.stop)
+	return m
+}
+
+func (m *manualClient) stop() {
+	m.cmd.Process.Kill()
+	<-m.exited
+}
+
+// numbers returns each value of the variable NUMBER that the client has printed.
+func (m *manualClient) numbers() (all []int) {
+	for _, match := range regexp.MustCompile(`'NUMBER': '(\d+)'`).FindAllStringSubmatch(text(m.t, m.output), -1) {
+		number, _ := strconv.Atoi(match[1]) // the pattern matches only digits
+		all = append(all, number)
+	}
+	return all
+}
+
+// await waits until the last NUMBER that the client has printed is want.
+func (m *manualClient) await(when string, want int) {
+	m.t.Helper()
+	eventually(m.t, waitTimeout, func() error {
+		if got := m.numbers(); len(got) == 0 || got[len(got)-1] != want {
+			return fmt.Errorf("%s: got the numbers %v, want %d last", when, got, want)
+		}
+		return nil
+	})
+}
+
+// awaitFailure waits until the client has exited with an error.
+func (m *manualClient) awaitFailure(when string) {
+	m.t.Helper()
+	select {
+	case <-m.exited:
+	case <-time.After(waitTimeout):
+		m.t.Fatalf("%s: the client is still running", when)
+	}
+	if m.cmd.ProcessState.Success() {
+		m.t.Errorf("%s: the client exited with status 0", when)
+	}
+}
+
+// TestManualClientStart checks what the client in docs/http.md starts with: all pages without the
+// secrets, and without a quorum the newer of a stale read and its cache. A 401 stops it.
+func TestManualClientStart(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	many := map[string]string{"NUMBER": "0", "PASSWORD": secretHeader}
+	for i := range 1500 {
+		many[fmt.Sprint("A", i)] = "v"
+	}
+	body, _ := json.Marshal(many)
+	c.leader().patch(t, "common", string(body))
+	c.leader().put(t, "shop", "number", "1")
+	key := c.putAPIKey("shop", `{"role":"reader"}`)
+
+	older, newer := t.TempDir(), t.TempDir()
+	client := startManualClient(t, c, older, key)
+	client.await("at the start", 1)
+	if out := text(t, client.output); strings.Count(out, "'v'") != 1500 || strings.Contains(out, "PASSWORD") {
+		t.Errorf("got %d of 1500 values, or a secret: %s", strings.Count(out, "'v'"), out[len(out)-100:])
+	}
+	c.deleteAPIKey("shop")
+	client.awaitFailure("after its API key was revoked")
+	startManualClient(t, c, older, key).awaitFailure("with a revoked API key and a cache")
+
+	// The first node misses the last write.
+	c.leader().put(t, "shop", "number", "2")
+	c.converge()
+	c.nodes[0].stop()
+	c.leader().put(t, "shop", "number", "3")
+	client = startManualClient(t, c, newer, readerKey)
+	client.await("without the first node", 3)
+	client.stop()
+	c.stop()
+
+	client = startManualClient(t, c, older, readerKey)
+	startManualClient(t, c, t.TempDir(), readerKey).awaitFailure("without nodes or a cache")
+	client.await("without nodes", 1)
+	client.stop()
+
+	c.nodes[0].start()
+	eventually(t, waitTimeout, func() error {
+		resp, err := do("GET", c.nodes[0].url+keyPath("shop", "number")+"?stale", readerKey, "")
+		if err == nil && resp.status != http.StatusOK {
+			err = errors.New(resp.String())
+		}
+		return err
+	})
+	withNone := startManualClient(t, c, t.TempDir(), readerKey)
+	withOlder := startManualClient(t, c, older, readerKey)
+	withNewer := startManualClient(t, c, newer, readerKey)
+	withNone.await("without a quorum or a cache", 2)
+	withOlder.await("without a quorum, with an older cache", 2)
+	withNewer.await("without a quorum, with a newer cache", 3)
+
+	c.nodes[1].start()
+	c.nodes[2].start()
+	c.waitReady()
+	c.leader().put(t, "shop", "number", "4")
+	withNone.await("with a quorum again", 4)
+	withNewer.await("with a quorum again", 4)
+	if got := withNewer.numbers(); !slices.Equal(got, []int{3, 4}) {
+		t.Errorf("with a newer cache: got the numbers %v, want 3 and 4", got)
+	}
+}
+
+// TestManualClientFailover runs the client in docs/http.md while nodes are stopped, killed and paused,
+// and while the cluster is restored from a backup. After each fault it must reach the latest value,
+// and only the restore may take it back to an older one.
+func TestManualClientFailover(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.leader().put(t, "shop", "GREETING", "hello")
 	number := 0
 	set := func() {
 		t.Helper()
 		number++
 		eventually(t, waitTimeout, func() error {
-			resp, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
+			resp, err := do("PUT", c.live()[0].url+keyPath("common", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
 			if err == nil && resp.status/100 != 2 {
 				err = errors.New(resp.String())
 			}
@@ -481,42 +582,13 @@ func TestManualLoops(t *testing.T) {
 		})
 	}
 	set()
+	c.converge()
 
-	var loops []*loopProcess
-	dir := t.TempDir()
-	programs := manualWatchLoops(t)
-	for language, command := range map[string][]string{"python": {"python3", "-u", "loop.py"}, "ts": {"node", "loop.mjs"}} {
-		writeFile(t, filepath.Join(dir, command[len(command)-1]), programs[language])
-		l := &loopProcess{name: language, cmd: exec.Command(command[0], command[1:]...)}
-		l.cmd.Dir = dir
-		l.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+readerKey)
-		out, err := l.cmd.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		l.cmd.Stderr = l.cmd.Stdout
-		if err := l.cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		go l.readOutput(out)
-		defer l.cmd.Wait()
-		defer l.cmd.Process.Kill()
-		loops = append(loops, l)
-	}
+	client := startManualClient(t, c, t.TempDir(), readerKey)
 	checkCaughtUp := func(event string) {
 		t.Helper()
 		set()
-		for _, l := range loops {
-			eventually(t, waitTimeout, func() error {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				if l.current != number {
-					return fmt.Errorf("after %s: %s got %d, want %d; last output: %q",
-						event, l.name, l.current, number, l.output[max(0, len(l.output)-5):])
-				}
-				return nil
-			})
-		}
+		client.await("after "+event, number)
 	}
 	checkCaughtUp("startup")
 
@@ -545,10 +617,8 @@ func TestManualLoops(t *testing.T) {
 	b := c.nodes[0].backup(t, "?consistent")
 	checkCaughtUp("a backup was taken")
 	c.stop()
-	for _, l := range loops {
-		l.mu.Lock()
-		l.expectRestore = true
-		l.mu.Unlock()
+	if got := client.numbers(); !slices.IsSorted(got) || len(slices.Compact(slices.Clone(got))) != len(got) {
+		t.Errorf("got the numbers %v, want each above the last", got)
 	}
 	first := c.nodes[0]
 	for _, n := range c.nodes {
@@ -566,14 +636,6 @@ func TestManualLoops(t *testing.T) {
 	}
 	c.waitReady()
 	checkCaughtUp("the cluster was restored")
-
-	for _, l := range loops {
-		l.mu.Lock()
-		if len(l.regressions) > 0 {
-			t.Errorf("%s saw stale values: %q", l.name, l.regressions)
-		}
-		l.mu.Unlock()
-	}
 }
 
 // TestFirstStartWithConfigFile checks that a server with a configuration file prints its generated
