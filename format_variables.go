@@ -226,8 +226,8 @@ func mergeLayer(merged map[string]layeredVariable, layer int, variables map[stri
 
 // isProtectedVariable reports whether overriding a variable by accident would break most programs.
 func isProtectedVariable(name string) bool {
-	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
-	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
+	names := []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"}
+	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name) || slices.Contains(systemVariables, name)
 }
 
 // shellSafe matches values that need no quoting. It excludes "=", because zsh expands =NAME to the

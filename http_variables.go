@@ -143,27 +143,24 @@ func (v *view) addVariables(p *page, refs references, stored []nsRevision) error
 // are not before from. It holds only those and one layer at a time, however many layers there are.
 func (v *view) mergeKeys(layers []nsRevision, from string, count int) (map[string]layeredVariable, error) {
 	merged := map[string]layeredVariable{}
+	end := "" // once set, count names precede it, whatever later layers add
 	for i, layer := range layers {
 		keys, err := v.variableKeys(layer)
 		if err != nil {
 			return nil, err
 		}
-		maps.DeleteFunc(keys, func(name, _ string) bool { return name < from })
-		keepFirst(keys, count)
+		maps.DeleteFunc(keys, func(name, _ string) bool { return name < from || end != "" && name >= end })
 		mergeLayer(merged, i, keys)
-		keepFirst(merged, count) // a later layer cannot move a name forward
+		if len(merged) <= count {
+			continue
+		}
+		excess := slices.Sorted(maps.Keys(merged))[count:]
+		end = excess[0]
+		for _, name := range excess {
+			delete(merged, name)
+		}
 	}
 	return merged, nil
-}
-
-// keepFirst removes all but the count lowest names from m.
-func keepFirst[V any](m map[string]V, count int) {
-	if len(m) <= count {
-		return
-	}
-	for _, name := range slices.Sorted(maps.Keys(m))[count:] {
-		delete(m, name)
-	}
 }
 
 // variableKeys returns the key behind each variable that a layer gives an application. A deleted
