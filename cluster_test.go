@@ -23,40 +23,31 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// targetReport holds the results of TestTargets, which TestMain prints.
-var targetReport []string
-
-// TestTargets kills the leader of three real processes with default timeouts, restarts it, and
-// checks that no write is lost. It reports election time, read latency and write latency against
-// their targets. Missing a target does not fail the test, because the machine may be slow or busy.
-// The test is not parallel, so that other tests do not distort the measurements.
-func TestTargets(t *testing.T) {
-	t.Setenv("TMPDIR", diskTempDir) // write latency includes fsync
+// TestFailover kills the leader of three real processes with default timeouts, restarts it, and
+// checks that no write is lost. It is not parallel, because those timeouts do not allow for the load
+// of other tests. BenchmarkTargets measures the same.
+func TestFailover(t *testing.T) {
 	c := newCluster(t, 3, func(doc map[string]any) {
 		for _, field := range []string{"LowerElectionTimeout", "RequestTimeout", "MaxStaleness"} {
 			delete(doc["Cluster"].(map[string]any), field)
 		}
 	})
-	for _, n := range c.nodes {
-		n.env = []string{"GOMAXPROCS=", "GOGC="} // undo childRuntimeEnv
-	}
 	c.start()
 	leader := c.leader()
 
-	const samples = 100
 	var last entryDoc
-	write := percentile99(samples, func(i int) { last = leader.put(t, "app", "key", strconv.Itoa(i)) })
-	read := percentile99(samples, func(i int) {
-		if resp := c.nodes[i%3].request(t, "GET", keyPath("app", "key"), ""); resp.status != http.StatusOK {
+	for i := range 100 {
+		last = leader.put(t, "app", "key", strconv.Itoa(i))
+	}
+	for _, n := range c.nodes {
+		if resp := n.request(t, "GET", keyPath("app", "key"), ""); resp.status != http.StatusOK {
 			t.Fatalf("read: %v", resp)
 		}
-	})
+	}
 
 	leader, followers := c.roles() // a busy machine may have caused an election
-	start := time.Now()
 	leader.kill()
 	successor := waitForLeader(t, followers)
-	election := time.Since(start)
 
 	afterFailover := successor.put(t, "app", "failover", "done")
 	leader.start()
@@ -69,32 +60,6 @@ func TestTargets(t *testing.T) {
 			}
 		}
 	}
-
-	targetReport = []string{
-		formatTarget("election time", election, 5*time.Second),
-		formatTarget("read latency (p99)", read, 10*time.Millisecond),
-		formatTarget("write latency (p99)", write, 100*time.Millisecond),
-	}
-}
-
-// percentile99 times n calls of f and returns the 99th percentile.
-func percentile99(n int, f func(i int)) time.Duration {
-	times := make([]time.Duration, n)
-	for i := range times {
-		start := time.Now()
-		f(i)
-		times[i] = time.Since(start)
-	}
-	slices.Sort(times)
-	return times[(n-1)*99/100]
-}
-
-func formatTarget(name string, got, target time.Duration) string {
-	verdict := "met"
-	if got >= target {
-		verdict = "MISSED"
-	}
-	return fmt.Sprintf("%-20s %9v  target %v: %s", name, got.Round(10*time.Microsecond), target, verdict)
 }
 
 // TestFirstWriteIsUsable checks that a node that has only just started serves what it has

@@ -75,9 +75,6 @@ func TestMain(m *testing.M) {
 		debug.SetGCPercent(400) // as in childRuntimeEnv
 	}
 	code := m.Run()
-	for _, line := range targetReport {
-		fmt.Println(line)
-	}
 	if suite.tearDown() {
 		code = max(code, 1)
 	}
