@@ -24,8 +24,8 @@ import (
 )
 
 // TestFailover kills the leader of three real processes with default timeouts, restarts it, and
-// checks that no write is lost. It is not parallel, because those timeouts do not allow for the load
-// of other tests. BenchmarkTargets measures the same.
+// checks that no write is lost. It is not parallel, because those timeouts do not allow for the
+// load of other tests. BenchmarkTargets measures the same.
 func TestFailover(t *testing.T) {
 	c := newCluster(t, 3, func(doc map[string]any) {
 		for _, field := range []string{"LowerElectionTimeout", "RequestTimeout", "MaxStaleness"} {

@@ -562,9 +562,9 @@ func TestManualClientStart(t *testing.T) {
 	}
 }
 
-// TestManualClientFailover runs the client in docs/http.md while nodes are stopped, killed and paused,
-// and while the cluster is restored from a backup. After each fault it must reach the latest value,
-// and only the restore may take it back to an older one.
+// TestManualClientFailover runs the client in docs/http.md while nodes are stopped, killed and
+// paused, and while the cluster is restored from a backup. After each fault it must reach the
+// latest value, and only the restore may take it back to an older one.
 func TestManualClientFailover(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)

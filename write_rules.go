@@ -604,8 +604,8 @@ func regexpSize(tree *syntax.Regexp) (steps, runes int) {
 	return steps, runes
 }
 
-// maxCheckedBytes returns the size of the largest value that may be passed to allows. It is at least
-// maxRuleBytes, and more for a smaller expression.
+// maxCheckedBytes returns the size of the largest value that may be passed to allows. It is at
+// least maxRuleBytes, and more for a smaller expression.
 func (r *rule) maxCheckedBytes() int {
 	if r.re == nil {
 		return math.MaxInt
