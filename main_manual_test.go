@@ -502,20 +502,24 @@ func (m *manualClient) awaitFailure(when string) {
 func TestManualClientStart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	many := map[string]string{"NUMBER": "0", "PASSWORD": secretHeader}
-	for i := range 1500 {
-		many[fmt.Sprint("A", i)] = "v"
+	const count = 10_200 // two pages
+	for _, ns := range []string{"common", "shop"} {
+		many := map[string]string{"PASSWORD": secretHeader}
+		for i := range count / 2 {
+			many[fmt.Sprint(ns, i)] = "v"
+		}
+		body, _ := json.Marshal(many)
+		c.leader().patch(t, ns, string(body))
 	}
-	body, _ := json.Marshal(many)
-	c.leader().patch(t, "common", string(body))
+	c.leader().put(t, "common", "NUMBER", "0")
 	c.leader().put(t, "shop", "number", "1")
 	key := c.putAPIKey("shop", `{"role":"reader"}`)
 
 	older, newer := t.TempDir(), t.TempDir()
 	client := startManualClient(t, c, older, key)
 	client.await("at the start", 1)
-	if out := text(t, client.output); strings.Count(out, "'v'") != 1500 || strings.Contains(out, "PASSWORD") {
-		t.Errorf("got %d of 1500 values, or a secret: %s", strings.Count(out, "'v'"), out[len(out)-100:])
+	if out := text(t, client.output); strings.Count(out, "'v'") != count || strings.Contains(out, "PASSWORD") {
+		t.Errorf("got %d of %d values, or a secret: %s", strings.Count(out, "'v'"), count, out[len(out)-100:])
 	}
 	c.deleteAPIKey("shop")
 	client.awaitFailure("after its API key was revoked")
@@ -560,6 +564,36 @@ func TestManualClientStart(t *testing.T) {
 	if got := withNewer.numbers(); !slices.Equal(got, []int{3, 4}) {
 		t.Errorf("with a newer cache: got the numbers %v, want 3 and 4", got)
 	}
+}
+
+// TestManualClientReplacedServer checks that the client in docs/http.md notices other values under
+// the same ETag.
+func TestManualClientReplacedServer(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	seed := func(number string) {
+		n.put(t, "common", "GREETING", "hello")
+		n.put(t, "shop", "NUMBER", number)
+	}
+	seed("1")
+	client := startManualClient(t, c, t.TempDir(), readerKey)
+	client.await("at the start", 1)
+	eventually(t, waitTimeout, func() error {
+		if values, _ := metricsOf(t, n); values["confman_waits"] != "1" {
+			return errors.New("the client is not waiting")
+		}
+		return nil
+	})
+
+	client.cmd.Process.Signal(syscall.SIGSTOP)
+	n.kill()
+	n.wipe()
+	n.start()
+	c.waitReady()
+	seed("2")
+	client.cmd.Process.Signal(syscall.SIGCONT)
+	client.await("after the server was replaced", 2)
 }
 
 // TestManualClientFailover runs the client in docs/http.md while nodes are stopped, killed and
