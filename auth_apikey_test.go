@@ -483,6 +483,7 @@ func TestExpiredKeyMetric(t *testing.T) {
 	t.Parallel()
 	f := startSessionFixture(t)
 	n := f.c.nodes[0]
+	n.put(t, "dev", "A", "1")
 	const expired = `"role":"reader","notAfter":"2020-01-01T00:00:00Z"`
 	f.c.putAPIKey("job", `{`+expired+`,"issuer":"acme","claims":{"groups":"job"}}`)
 	token := func(groups string) string {
@@ -505,10 +506,11 @@ func TestExpiredKeyMetric(t *testing.T) {
 		{"valid", adminKey, http.StatusOK, 0},
 		{"token of an expired API key", token(`["job"]`), http.StatusForbidden, 1},
 		{"token with another API key", token(`["job", "dev"]`), http.StatusOK, 0},
+		{"token with an API key for another namespace", token(`["job", "ops"]`), http.StatusForbidden, 1},
 		{"token without an API key", token(`["none"]`), http.StatusForbidden, 0},
 	} {
 		before := count()
-		resp := mustDo(t, "GET", n.url+"/api/v1/whoami", tc.key, "")
+		resp := mustDo(t, "GET", n.url+keyPath("dev", "A"), tc.key, "")
 		if got := count() - before; resp.status != tc.status || got != tc.want {
 			t.Errorf("%s: got %v, counted %d times; want %d, counted %d times", tc.name, resp, got, tc.status, tc.want)
 		}

@@ -110,7 +110,7 @@ func (a *authenticator) loginCallback(c *request) error {
 		return err
 	}
 	// Another provider's code must not be sent to this one's token endpoint (RFC 9207).
-	if iss := c.query.Get("iss"); c.query.Has("iss") && !i.matchesIssuer(iss) {
+	if iss := c.query.Get("iss"); iss != "" && !i.matchesIssuer(iss) {
 		return errForbidden.quotef("this login was started with %s, but the response is from the issuer %q; sign in again",
 			i.Name, truncate(iss, 200))
 	}
@@ -527,7 +527,7 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 	}
 	isOurs := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId) &&
 		claims.value("nonce") == nonce
-	isForOtherClient := claims.values("azp") != nil && claims.value("azp") != i.ClientId
+	isForOtherClient := slices.ContainsFunc(claims.values("azp"), func(azp string) bool { return azp != "" && azp != i.ClientId })
 	if !isOurs || isForOtherClient || claims.value("sub") == "" {
 		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
 	}

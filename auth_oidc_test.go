@@ -680,7 +680,7 @@ func TestLoginFromOtherParty(t *testing.T) {
 		{nil, "", 1, true},
 		{[]string{f.provider.url + "/"}, `, "azp": "client"`, 1, true},
 		{[]string{"https://other.example"}, "", 0, false},
-		{[]string{""}, "", 0, false},
+		{[]string{""}, `, "azp": ""`, 1, true},
 		{nil, `, "azp": "other", "aud": ["client", "other"]`, 1, false},
 	} {
 		f.provider.setClaims(`{"sub": "1", "email": "ana@acme.com", "email_verified": true, "groups": ["dev"]`+tc.azp+`}`, "")

@@ -247,6 +247,8 @@ func TestForwarderAwaitsNewKey(t *testing.T) {
 	n.put(t, "new-key", "A", "missed")
 	s.writeText("token", "")
 	s.waitForText("stderr", "empty.*retrying")
+	s.replaceFile("token", n.addKey(t, "new-key-other", "reader", "other"))
+	s.waitForText("stderr", "other namespaces.*retrying")
 	s.replaceFile("token", n.addKey(t, "new-key-2", "reader", "new-key"))
 	s.waitForText("received", "missed")
 

@@ -367,9 +367,9 @@ func TestPasswordInAddress(t *testing.T) {
 	s.env = append(s.env, "CONFMAN_URL=http://ana:hunter2@"+n.api)
 	s.okWithStderr("ignoring user:password@", "", "ls")
 
-	for _, form := range []string{"http://ana:%s@host:5000", "ana:%s@host:5000", "ftp://ana:%s@host", "http://a:5000,http://ana:%s@host:port"} {
-		for _, separator := range strings.Split("/ ? # , @ : %zz [ \\ ", " ") {
-			for _, password := range []string{"hunter" + separator + "hunter", separator + "hunter", "123" + separator + "hunter/2"} {
+	for _, form := range []string{"http://ana:%s@host:5000", "ana:%s@host:5000", "ftp://ana:%s@host", "http://a:5000,http://ana:%s@host:port", "http://%s@host"} {
+		for _, separator := range []string{"", "/", "?", "#", ",", ",x,", " ", "@", ":", "%zz", "["} {
+			for _, password := range []string{"hunter" + separator + "hunter", separator + "hunter", "123" + separator + "hunter/2", "x@hunter" + separator + "x"} {
 				address := fmt.Sprintf(form, password)
 				spec, err := parseServerSpec(address)
 				if shown := fmt.Sprint(spec.urls, err); strings.Contains(shown, "hunter") {
@@ -378,8 +378,8 @@ func TestPasswordInAddress(t *testing.T) {
 			}
 		}
 	}
-	if spec, err := parseServerSpec("https://proxy/@team/confman#key=a@b"); err != nil || spec.key != "a@b" {
-		t.Errorf("an @ in the path and in the API key: got %+v, %v", spec, err)
+	if spec, err := parseServerSpec("https://proxy/%40team#key=a@b"); err != nil || spec.key != "a@b" {
+		t.Errorf("an escaped @ in the path, and an @ in the API key: got %+v, %v", spec, err)
 	}
 }
 

@@ -1492,7 +1492,7 @@ func TestSyncLogOmitsSecretFields(t *testing.T) {
 		w.set("Db/Host=db1")
 		w.wantData(kubeData{"Db__Host": "db1"})
 		w.wantLogged("hidden", 0)
-		w.wantLogged("Tokens", 2)
+		w.wantLogged("Tokens", 3)
 		w.wantLogged("Db__Host", 1)
 	})
 }

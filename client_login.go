@@ -328,6 +328,9 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 	if len(addresses) == 0 {
 		return spec, usageErrorf("missing server address; " + example)
 	}
+	if hasStrayAt(addresses) {
+		return spec, usageErrorf("invalid server address; " + example + ", without user:password@")
+	}
 	hasUser := false
 	for _, address := range addresses {
 		base, fragment, _ := strings.Cut(address, "#")
@@ -345,16 +348,8 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 			spec.key, spec.caFingerprint = key, ca
 		}
 		u, isValid := parseServerURL(base)
-		_, afterKey, _ := strings.Cut(address, "#key=")
-		if isValid && hasBrokenPassword(u, strings.TrimSuffix(address, afterKey)) {
-			isValid = false
-		}
-		switch {
-		case !isValid && strings.Contains(text, "@"): // this part may be that of a password
-			return spec, usageErrorf("invalid server address; " + example + ", without user:password@")
-		case !isValid:
-			return spec, usageErrorf("invalid server address %q; "+example+", with brackets around an IPv6 address",
-				truncate(base, 200))
+		if !isValid { // not quoted, because it may have a password
+			return spec, usageErrorf("invalid server address; " + example + ", with brackets around an IPv6 address")
 		}
 		hasUser = hasUser || u.User != nil
 		spec.urls = append(spec.urls, u.Scheme+"://"+u.Host+u.Path)
@@ -374,14 +369,22 @@ func parseServerURL(address string) (u *url.URL, isValid bool) {
 	return u, u.Scheme == "http" || u.Scheme == "https"
 }
 
-// hasBrokenPassword reports whether an address, which parses as u, has an @ that may end a password
-// with a /, ?, # or comma in it. Part of that password would then pass for a host or a path.
-func hasBrokenPassword(u *url.URL, address string) bool {
-	if u.User != nil {
-		return strings.Contains(u.Path+u.RawQuery, "@")
+// throughUserinfo matches what precedes the host of an address.
+var throughUserinfo = regexp.MustCompile(`^(\w+://)?([^/?#]*@)?`)
+
+// hasStrayAt reports whether an @ may end a password that has a /, ?, #, comma or space. Part of that
+// password would pass for a host or a path, and be printed.
+func hasStrayAt(addresses []string) bool {
+	hasAt, lacksScheme := false, false
+	for _, address := range addresses {
+		address, _, _ = strings.Cut(address, "#key=")
+		if strings.Contains(throughUserinfo.ReplaceAllString(address, ""), "@") {
+			return true
+		}
+		hasAt = hasAt || strings.Contains(address, "@")
+		lacksScheme = lacksScheme || !strings.Contains(address, "://")
 	}
-	isPlainHost := strings.Contains(address, "://") && !strings.Contains(u.Host, ":")
-	return !isPlainHost && strings.Contains(address, "@")
+	return hasAt && lacksScheme && len(addresses) > 1
 }
 
 // singleSlashScheme matches the typo "http:/host", which would otherwise parse as the host "http".
@@ -653,7 +656,8 @@ var errKeyFile = errors.New("CONFMAN_KEY_FILE")
 
 // awaitsNewKey reports whether err may pass once the file that holds the credential is replaced.
 func (c credentials) awaitsNewKey(err error) bool {
-	return c.keyFile != "" && (errors.Is(err, errUnauthorized) || errors.Is(err, errKeyFile))
+	isRejected := errors.Is(err, errUnauthorized) || errors.Is(err, errForbidden)
+	return c.keyFile != "" && (isRejected || errors.Is(err, errKeyFile))
 }
 
 // readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in

@@ -16,6 +16,7 @@ import (
 	"os"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -265,6 +266,9 @@ func (c *request) observe(err error) {
 	if err != nil && c.isWrite() && !c.isCheckIn() && asProblem(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
+	if c.caller.hasExpiredKey && isRefusal(err) {
+		expiredKeyUses.Inc()
+	}
 
 	c.recordUse(status)
 
@@ -314,21 +318,20 @@ func (c *request) logLevel(err error, took time.Duration) slog.Level {
 	if c.isCheckIn() && (err == nil || errors.Is(err, errNotLeader) || asProblem(err).kind.status > errInternal.status) {
 		return slog.LevelDebug
 	}
-	throttle := c.caller.principal == ""
-	if err == nil {
-		if !c.isWrite() && (took <= slowRequest || c.untimed) {
-			return slog.LevelDebug
-		}
-	} else {
-		switch asProblem(err).kind {
-		case errInternal:
-			return slog.LevelError
-		case errUnauthorized, errForbidden, errTooManyRequests:
-			throttle = true
-		}
+	if err == nil && !c.isWrite() && (took <= slowRequest || c.untimed) {
+		return slog.LevelDebug
 	}
+	if err != nil && asProblem(err).kind == errInternal {
+		return slog.LevelError
+	}
+	throttle := c.caller.principal == "" || isRefusal(err)
 	if throttle && c.s.auth.limiter.add(c.clientAddr(), logLines, 1) > maxLogLines {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo
+}
+
+// isRefusal reports whether err rejects the caller, as opposed to the request.
+func isRefusal(err error) bool {
+	return err != nil && slices.Contains([]*problemKind{errUnauthorized, errForbidden, errTooManyRequests}, asProblem(err).kind)
 }

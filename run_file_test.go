@@ -283,15 +283,17 @@ func jsonSecretLayer(c *apiClient, revision int, key, plaintext string) layer {
 	})
 }
 
+func plainLayer(c *apiClient, key string) layer {
+	return c.prepareLayer(reference{ns: "other"}, layer{Entries: map[string]typedValue{key: {"1", "string"}}}).decrypt()
+}
+
 // TestLogOmitsSecretFields checks the message about a JSON secret that is changed, added or removed.
 func TestLogOmitsSecretFields(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"", "appsettings.json", "a.yaml"} { // without a file, -env dotnet
 		c := clientWithFiles(strings.Fields(file)...)
 		c.delivery.dotnet = file == ""
-		plain := func(key string) layer {
-			return c.prepareLayer(reference{ns: "other"}, layer{Entries: map[string]typedValue{key: {"1", "string"}}}).decrypt()
-		}
+		plain := func(key string) layer { return plainLayer(c, key) }
 		stack := func(l layer) layers { return layers{plain("api/tokens/default"), l, plain("api/tokens/override")} }
 		first := stack(jsonSecretLayer(c, 1, "api.tokens", `{"hidden1":1,"hidden2":{"hidden3":[2]}}`))
 		second := stack(jsonSecretLayer(c, 2, "api.tokens", `{"hidden1":2,"hidden4":2}`))
@@ -301,6 +303,29 @@ func TestLogOmitsSecretFields(t *testing.T) {
 			if !strings.Contains(got, "api.tokens") || strings.Contains(got, "hidden") {
 				t.Errorf("file %q: got %q, want only the stored key", file, got)
 			}
+		}
+		other := layers{first[0], first[1], plain("api/tokens/added")}
+		if got := other.describeChange(first, nil); !strings.Contains(got, "added") || strings.Contains(got, "api.tokens") {
+			t.Errorf("file %q: got %q, want only the plaintext keys", file, got)
+		}
+	}
+}
+
+// TestErrorsOmitMergedFields checks the errors about a JSON secret that a later layer has a key in.
+func TestErrorsOmitMergedFields(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct{ file, plaintext, key string }{ // without a file, -env dotnet
+		{"", `{"Keys":{"hidden=":"a"}}`, "Db/Keys/x"},
+		{"", `{"hidden":{"b":1},"hidden__b":2}`, "Db/New"},
+		{"", `{"hidden.a":1,"hidden:a":2}`, "Db/hidden/a"},
+		{"appsettings.json", `{"Hidden":1,"hidden":2}`, "Db/New"},
+		{"a.toml", `{"Tokens":{"hidden":[1,null]}}`, "Db/Tokens/x"},
+	} {
+		c := clientWithFiles(strings.Fields(tc.file)...)
+		c.delivery.dotnet = tc.file == ""
+		err := layers{jsonSecretLayer(c, 1, "Db", tc.plaintext), plainLayer(c, tc.key)}.validate()
+		if text := strings.ToLower(fmt.Sprint(err)); !strings.Contains(text, "db") || strings.Contains(text, "hidden") {
+			t.Errorf("%+v: got %v, want only the stored key", tc, err)
 		}
 	}
 }

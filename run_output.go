@@ -291,6 +291,12 @@ type missingError struct{ error }
 
 // render returns the contents of each file, or why the application cannot be given these settings.
 func (ls layers) render() (contents [][]byte, err error) {
+	contents, err = ls.renderFiles()
+	return contents, ls.publicError(err)
+}
+
+// renderFiles is render, but its error may name the fields of a secret.
+func (ls layers) renderFiles() (contents [][]byte, err error) {
 	d, o := ls[0].delivery, ls.output()
 	if o.err != nil {
 		return nil, o.err

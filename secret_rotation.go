@@ -53,20 +53,23 @@ func (x *secretExposure) add(older secretExposure, seen map[keyFingerprint]bool)
 // findExposure reads the history of the secret in r, which has the label l. known is the exposure of
 // another revision of that key, or zero.
 func (v *view) findExposure(ns string, r *record, l label, known secretExposure) secretExposure {
-	const maxEvents, maxSkew = 1000, time.Hour // a label has the time of its author's clock
+	const maxEvents, maxBytes = 1000, 32 << 20
+	const maxSkew = time.Hour // a label has the time of its author's clock
 	x := secretExposure{revision: r.rev}
 	seen := map[keyFingerprint]bool{}
 	for _, f := range l.recipients {
 		seen[f] = true
 	}
-	wasPlaintext, count := false, 0
+	wasPlaintext := false
+	count, size := 0, 0
 	for e := range v.walkKeyBackward(ns, r.name(), revisionEnd(r.rev-1), nil) {
 		ev := e.event()
 		at, _ := time.Parse(time.RFC3339, ev.Timestamp)
-		if count == maxEvents || at.Before(l.setAt.Add(-maxSkew)) {
+		if count == maxEvents || size > maxBytes || at.Before(l.setAt.Add(-maxSkew)) {
 			break
 		}
 		count++
+		size += len(e.json)
 		wasPlaintext = wasPlaintext || change{Value: ev.NewValue}.isPlaintext()
 		other := readLabel(*cmp.Or(ev.NewValue, new("")))
 		if !other.claimsSameValue(l) {
