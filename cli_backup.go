@@ -70,8 +70,11 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 // it.
 func checkNotNewer(name string, revision uint64) error {
 	f, err := os.Open(name)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
 	if err != nil {
-		return nil // usually, this is the first backup
+		return fmt.Errorf("%w; it may be a newer backup, so make it readable or move it away", err)
 	}
 	defer f.Close()
 	old, err := readBackupHeader(bufio.NewReader(f))

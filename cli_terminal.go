@@ -187,11 +187,15 @@ func (w safeWriter) Write(b []byte) (int, error) {
 
 // warnf prints a note or an error to standard error, without any credentials that it quotes.
 func warnf(format string, args ...any) {
-	var w io.Writer = safeStderr
+	fmt.Fprintf(credentialFilter{messageWriter()}, "confman: "+format+"\n", args...)
+}
+
+// messageWriter returns the queue for standard error if there is one, and otherwise safeStderr.
+func messageWriter() io.Writer {
 	if q := stderrQueue.Load(); q != nil {
-		w = q
+		return q
 	}
-	fmt.Fprintf(credentialFilter{w}, "confman: "+format+"\n", args...)
+	return safeStderr
 }
 
 // stderrQueue is nil unless the process must outlast the reader of its standard error.
@@ -205,7 +209,7 @@ func queueStderr(q *logQueue) {
 
 func flushStderr() {
 	if q := stderrQueue.Load(); q != nil {
-		q.flush(logFlushTimeout)
+		q.flush()
 	}
 }
 

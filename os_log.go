@@ -13,16 +13,18 @@ import (
 )
 
 const (
-	// maxQueuedLogBytes is about 15,000 lines of the request log. As much again can be in a write.
+	// maxQueuedLogBytes is about 15,000 lines of the request log.
 	maxQueuedLogBytes = 4 << 20
+	// logChunkBytes is PIPE_BUF. A larger write to a pipe can be mixed with that of another process.
+	logChunkBytes = 4096
 	// logPatience is how long an orderly queue waits for a line before it takes the reader for stalled.
 	logPatience = time.Second
 	// logFlushTimeout limits the wait for queued lines before an exit or an exec.
 	logFlushTimeout = 2 * time.Second
 )
 
-// A logQueue passes lines on to a writer that may stall or fail. When the queue is full or a write
-// fails, it drops lines, and the next line that it writes has their number.
+// A logQueue passes lines on to a writer that may stall or fail. It drops the oldest lines when it is
+// full, and those of a failed write. The next line that it writes has their number.
 type logQueue struct {
 	out     io.Writer
 	gapLine func(dropped int) []byte
@@ -32,22 +34,24 @@ type logQueue struct {
 	// any later output, such as that of a child process, and survives a kill.
 	isOrderly bool
 
-	unreported int // dropped lines that no gapLine has counted yet; used only by drain
-
-	mu      sync.Mutex // guards the fields below
-	pending []byte
-	dropped int           // lines that would have followed pending
+	mu      sync.Mutex    // guards the fields below
+	chunks  [][]byte      // whole lines, joined so that many callers cannot outrun the writes
+	size    int           // of all chunks
+	dropped int           // lines before the first chunk that no gapLine has counted yet
 	drained chan struct{} // closed when drain returns; nil unless it is running
 }
 
 // Write queues whole lines, and never fails.
 func (q *logQueue) Write(lines []byte) (int, error) {
 	q.mu.Lock()
-	if len(q.pending) < maxQueuedLogBytes {
-		q.pending = append(q.pending, lines...)
+	last := len(q.chunks) - 1
+	if last >= 0 && len(q.chunks[last])+len(lines) <= logChunkBytes {
+		q.chunks[last] = append(q.chunks[last], lines...)
 	} else {
-		q.dropped += q.countDropped(lines)
+		q.chunks = append(q.chunks, bytes.Clone(lines))
 	}
+	q.size += len(lines)
+	q.trim(maxQueuedLogBytes)
 	wasIdle := q.drained == nil
 	if wasIdle {
 		q.drained = make(chan struct{})
@@ -56,13 +60,24 @@ func (q *logQueue) Write(lines []byte) (int, error) {
 	q.mu.Unlock()
 
 	if wasIdle && q.isOrderly {
-		q.flush(logPatience)
+		q.wait(logPatience)
 	}
 	return len(lines), nil
 }
 
-// flush waits until the queue is empty, for at most timeout.
-func (q *logQueue) flush(timeout time.Duration) {
+// flush waits until the queue is empty, for at most logFlushTimeout. If the reader is too slow for
+// that, it skips to the last lines, which tell why the process is exiting.
+func (q *logQueue) flush() {
+	const reserve = logFlushTimeout / 4
+	q.wait(logFlushTimeout - reserve)
+	q.mu.Lock()
+	q.trim(2 * logChunkBytes)
+	q.mu.Unlock()
+	q.wait(reserve)
+}
+
+// wait waits until the queue is empty, for at most timeout.
+func (q *logQueue) wait(timeout time.Duration) {
 	q.mu.Lock()
 	drained := q.drained
 	q.mu.Unlock()
@@ -75,53 +90,50 @@ func (q *logQueue) flush(timeout time.Duration) {
 	}
 }
 
-// drain writes until the queue is empty. It takes all pending lines for each write, so that any
-// number of callers cannot outrun it.
+// drain writes until the queue is empty.
 func (q *logQueue) drain() {
-	for {
-		lines, dropped := q.take()
-		if lines == nil {
-			return
-		}
-		q.reportGap()
-		n, _ := q.out.Write(lines)
-		q.unreported += q.countDropped(lines[n:]) + dropped
-		if dropped > 0 {
-			q.reportGap()
-		}
-	}
-}
-
-// take empties the queue. If it was empty already, drain must return.
-func (q *logQueue) take() (lines []byte, dropped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	lines, dropped = q.pending, q.dropped
-	q.pending = nil
-	q.dropped = 0
-	if lines == nil {
-		close(q.drained)
-		q.drained = nil
+	for len(q.chunks) > 0 {
+		chunk, dropped := q.pop(), q.dropped
+		q.dropped = 0
+		q.mu.Unlock()
+		if dropped > 0 {
+			if _, err := q.out.Write(q.gapLine(dropped)); err == nil {
+				dropped = 0
+			}
+		}
+		n, _ := q.out.Write(chunk)
+		q.mu.Lock()
+		q.dropped += dropped
+		q.drop(chunk[n:])
 	}
-	return lines, dropped
+	close(q.drained)
+	q.drained = nil
 }
 
-func (q *logQueue) reportGap() {
-	if q.unreported == 0 {
-		return
-	}
-	if _, err := q.out.Write(q.gapLine(q.unreported)); err == nil {
-		q.unreported = 0
+// trim drops the oldest chunks until the rest have at most limit bytes, or only one is left. Like pop
+// and drop, it needs q.mu.
+func (q *logQueue) trim(limit int) {
+	for q.size > limit && len(q.chunks) > 1 {
+		q.drop(q.pop())
 	}
 }
 
-// countDropped passes the number of lines to onDrop, and returns it.
-func (q *logQueue) countDropped(lines []byte) int {
+func (q *logQueue) pop() []byte {
+	chunk := q.chunks[0]
+	q.chunks[0] = nil
+	q.chunks = q.chunks[1:]
+	q.size -= len(chunk)
+	return chunk
+}
+
+func (q *logQueue) drop(lines []byte) {
 	n := bytes.Count(lines, []byte{'\n'})
+	q.dropped += n
 	if q.onDrop != nil {
 		q.onDrop(n)
 	}
-	return n
 }
 
 // surviveBrokenPipe makes a write to standard output or error fail if its reader has exited. By

@@ -5,10 +5,12 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -91,11 +93,18 @@ func TestLogQueue(t *testing.T) {
 			for range 6 {
 				mood := random.IntN(3)
 				reader.set(mood == 1, mood == 2)
-				for i := range random.IntN(30) {
-					write(mood == 1 && i > 16 || mood == 2)
+				count, isFlushed := random.IntN(30), random.IntN(2) == 0
+				kept := 15 // lines that fit in the queue
+				if isFlushed {
+					kept = 1
+				}
+				for i := range count {
+					write(mood == 1 && i > 0 && i < count-kept || mood == 2)
 				}
 				start := time.Now()
-				q.flush(logFlushTimeout)
+				if isFlushed {
+					q.flush()
+				}
 				if waited := time.Since(start); waited > logFlushTimeout {
 					t.Fatalf("flush waited for %v", waited)
 				}
@@ -128,6 +137,41 @@ func TestLogQueue(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A slowReader takes 10 ms for each write, and records them.
+type slowReader struct{ writes []string }
+
+func (r *slowReader) Write(b []byte) (int, error) {
+	time.Sleep(10 * time.Millisecond)
+	r.writes = append(r.writes, string(b))
+	return len(b), nil
+}
+
+// TestLogQueueWithSlowReader checks that the last line and the size of the gap arrive before an exit,
+// and that each write is atomic in a pipe.
+func TestLogQueueWithSlowReader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const count = 10_000
+		reader := &slowReader{}
+		q := &logQueue{out: reader, gapLine: func(dropped int) []byte { return fmt.Appendf(nil, "gap %d\n", dropped) }}
+		for i := range count {
+			fmt.Fprintf(q, "%200d\n", i)
+		}
+		fmt.Fprintln(q, "last")
+		q.flush()
+
+		text := strings.Join(reader.writes, "")
+		gaps := found(text, `gap (\d+)`)
+		arrived := strings.Count(text, "\n") - 2
+		if !strings.HasSuffix(text, "last\n") || !slices.Equal(gaps, []string{fmt.Sprint(count - arrived)}) {
+			t.Errorf("got %d lines and the gaps %q, ending in %q", arrived, gaps, text[len(text)-20:])
+		}
+		if slices.ContainsFunc(reader.writes, func(w string) bool { return len(w) > 4096 || !strings.HasSuffix(w, "\n") }) {
+			t.Error("a write is too large, or ends within a line")
+		}
+	})
 }
 
 // TestStalledLogReader gives a node a pipe that nobody reads, then a reader, and then none.
@@ -168,6 +212,7 @@ func TestStalledLogReader(t *testing.T) {
 	}
 	n.put(t, "app", "A", "2")
 
+	atLeast := dropped() // a slow scrape is logged too
 	reader.SetReadDeadline(time.Now().Add(waitTimeout))
 	var record struct {
 		Dropped int `json:"dropped"`
@@ -182,15 +227,15 @@ func TestStalledLogReader(t *testing.T) {
 		}
 	}
 	before := dropped()
-	if record.Dropped != before {
-		t.Errorf("the log counts %d dropped lines, and the metric %d", record.Dropped, before)
+	if record.Dropped < atLeast || record.Dropped > before {
+		t.Errorf("the log counts %d dropped lines, and the metric %d to %d", record.Dropped, atLeast, before)
 	}
 
 	reader.Close()
 	n.put(t, "app", "A", "3")
 	eventually(t, waitTimeout, func() error {
 		if dropped() == before {
-			return fmt.Errorf("a line without a reader was not counted")
+			return errors.New("a line without a reader was not counted")
 		}
 		return nil
 	})

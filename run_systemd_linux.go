@@ -310,20 +310,22 @@ const pidShimName = "confman: a service of systemd starts"
 func (p *systemdProxy) prepare(cmd *exec.Cmd) {
 	p.mu.Lock()
 	p.childStarted, p.heldStopping = time.Now(), false
-	if p.watchdogUsec != "" {
-		cmd.Env = append(cmd.Env, "WATCHDOG_USEC="+p.watchdogUsec)
-	}
+	watchdogUsec := p.watchdogUsec
 	p.mu.Unlock()
 
 	holdsOurPID := func(name string) bool { return os.Getenv(name) == strconv.Itoa(os.Getpid()) }
 	drop := map[string]bool{
 		"WATCHDOG_PID":   holdsOurPID("WATCHDOG_PID"),
 		"LISTEN_PIDFDID": holdsOurPID("LISTEN_PID"),
+		"WATCHDOG_USEC":  watchdogUsec != "",
 	}
 	cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
 		return drop[name]
 	})
+	if pingInterval(watchdogUsec) > 0 {
+		cmd.Env = append(cmd.Env, "WATCHDOG_USEC="+watchdogUsec)
+	}
 	if p.address != "" { // os/exec keeps the last of duplicate entries
 		cmd.Env = append(cmd.Env, "NOTIFY_SOCKET="+p.socket.LocalAddr().String())
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -92,4 +93,15 @@ func TestWatchdogTimeoutOfApplication(t *testing.T) {
 	systemd.await("WATCHDOG=1", 5)
 	systemd.conn.Close()
 	svc.waitForNote("second-60000")
+}
+
+// TestWatchdogTurnedOff checks that a child gets no WATCHDOG_USEC=0, which libraries take for an error.
+func TestWatchdogTurnedOff(t *testing.T) {
+	t.Parallel()
+	p := &systemdProxy{pingTicker: time.NewTicker(time.Hour)}
+	p.forward([]byte("WATCHDOG_USEC=0"), nil)
+	cmd := &exec.Cmd{Env: []string{"WATCHDOG_USEC=3000000"}}
+	if p.prepare(cmd); len(cmd.Env) > 0 {
+		t.Errorf("got the environment %q", cmd.Env)
+	}
 }

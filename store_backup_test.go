@@ -439,6 +439,10 @@ func TestBackupKeepsNewerFile(t *testing.T) {
 		t.Error("the backup has changed, or the download remains")
 	}
 
+	if err := checkNotNewer(filepath.Join(s.dir, "daily", "unreadable"), 0); err == nil { // even for root
+		t.Error("a file that cannot be opened passed for an older backup")
+	}
+
 	s.writeText("daily", good[:len(good)-1]) // cannot be restored
 	s.wantExit(0, "", "backup daily", "revision 0")
 }
