@@ -17,7 +17,7 @@ const (
 	maxQueuedLogBytes = 4 << 20
 	// logChunkBytes is PIPE_BUF. A larger write to a pipe can be mixed with that of another process.
 	logChunkBytes = 4096
-	// logPatience is how long an orderly queue waits for a line before it takes the reader for stalled.
+	// logPatience is how long an orderly queue waits for a line before it assumes a stall.
 	logPatience = time.Second
 	// logFlushTimeout limits the wait for queued lines before an exit or an exec.
 	logFlushTimeout = 2 * time.Second

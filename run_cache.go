@@ -320,14 +320,6 @@ func (ls layers) validateEnv(env map[string]string) error {
 	return nil
 }
 
-// publicName is publicNames for one variable in an error, which may end up in a report.
-func (ls layers) publicName(variable string) string {
-	if len(ls) == 0 || !ls[0].delivery.dotnet {
-		return variable
-	}
-	return ls.publicNames([]string{variable})[0]
-}
-
 // decryptionError returns an error if any secrets in env are still encrypted.
 func (ls layers) decryptionError(env map[string]string) error {
 	errs := decryptErrors{}

@@ -328,4 +328,9 @@ func TestErrorsOmitMergedFields(t *testing.T) {
 			t.Errorf("%+v: got %v, want only the stored key", tc, err)
 		}
 	}
+
+	c := clientWithFiles("db.toml")
+	if err := (layers{jsonSecretLayer(c, 1, "Db", "[null]")}).validate(); !strings.Contains(fmt.Sprint(err), "db.toml") {
+		t.Errorf("with a file that is named after the secret: got %v, want its own error", err)
+	}
 }

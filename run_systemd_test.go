@@ -95,7 +95,7 @@ func TestWatchdogTimeoutOfApplication(t *testing.T) {
 	svc.waitForNote("second-60000")
 }
 
-// TestWatchdogTurnedOff checks that a child gets no WATCHDOG_USEC=0, which libraries take for an error.
+// TestWatchdogTurnedOff checks that a child gets no WATCHDOG_USEC=0, which libraries reject.
 func TestWatchdogTurnedOff(t *testing.T) {
 	t.Parallel()
 	p := &systemdProxy{pingTicker: time.NewTicker(time.Hour)}

@@ -189,8 +189,8 @@ func TestOverlongLabel(t *testing.T) {
 	}
 }
 
-// BenchmarkForgedLabels reads the history of a secret whose labels all name other recipients. Its time
-// must grow only in proportion to the versions.
+// BenchmarkForgedLabels reads the history of a secret whose labels all name other recipients. Its
+// time must grow only in proportion to the versions.
 func BenchmarkForgedLabels(b *testing.B) {
 	recipient := newIdentity(b).Recipient()
 	for _, versions := range []int{20, 200} {
