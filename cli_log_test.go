@@ -223,7 +223,7 @@ func TestForwarderKeepsPrivateKey(t *testing.T) {
 // TestForwarderAwaitsNewKey checks that a rejected credential ends "log -f" only if it cannot change.
 func TestForwarderAwaitsNewKey(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
+	n := startCluster(t, 1).nodes[0]
 	n.put(t, "new-key", "A", "0")
 	key := n.addKey(t, "new-key-1", "reader", "new-key")
 	fixed := newShell(t, key, n).command("log", "-f", "-since", "0", "new-key")

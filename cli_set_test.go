@@ -689,7 +689,7 @@ func TestConcurrentBatchedUndo(t *testing.T) {
 // TestLongPaste checks that no command stores a line that the terminal has cut.
 func TestLongPaste(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
+	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
 	s.mustRun("set", "long-paste", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
 	paste := func(text string, args ...string) (code int, out string) {
