@@ -702,7 +702,7 @@ func TestLoginFromOtherParty(t *testing.T) {
 		f.provider.mu.Unlock()
 	}
 
-	// For a workload, azp is whoever has requested the token.
+	// For a workload, azp names the client that requested the token.
 	token := f.provider.sign(`{"sub": "1", "groups": ["dev"], "azp": "other"}`, "aud", f.baseURL)
 	f.want("a token", token, "dev")
 }

@@ -598,7 +598,7 @@ func TestManualClientReplacedServer(t *testing.T) {
 
 // TestManualClientFailover runs the client in docs/http.md while nodes are stopped, killed and
 // paused, and while the cluster is restored from a backup. After each fault it must reach the
-// latest value, and only the restore may take it back to an older one.
+// latest value, and only the restore may return it to an older one.
 func TestManualClientFailover(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
