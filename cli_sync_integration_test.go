@@ -183,7 +183,23 @@ func (s *kubeScene) deploy(kind, spec string) {
 	s.t.Helper()
 	s.add(kind, "web", spec, webSecret)
 	s.start("secret/web NS")
+	s.waitAvailable()
 	s.waitState("secret/web", "running")
+}
+
+// waitAvailable waits until the workload web has all its pods. The state "running" does not imply that:
+// sync opens no trial for pods that have started with the data before it could restart them. It restores
+// nothing for a workload that was not yet healthy.
+func (s *kubeScene) waitAvailable() {
+	s.t.Helper()
+	s.poll(func() error {
+		workloads, err := s.api.listWorkloads(s.t.Context())
+		isReady := func(w kubeWorkload) bool { return w.Metadata.Name == "web" && w.isComplete() }
+		if !slices.ContainsFunc(workloads, isReady) {
+			return fmt.Errorf("web is not available: %v", err)
+		}
+		return nil
+	})
 }
 
 // playKubelet runs a fakeContainer in each pod of the namespace until the test ends. The pods have
@@ -572,6 +588,7 @@ func TestKubernetesSync(t *testing.T) {
 			s.mustRun("set", s.ns, "B=1")
 			s.add(kubeDeployment, "web", "replicas: 2", `envFrom: [{secretRef: {name: web}}, {configMapRef: {name: web}}]`)
 			s.start("secret/web -allow NS=A NS", "configmap/web -allow NS=B NS")
+			s.waitAvailable()
 			s.waitState("secret/web", "running")
 			s.waitState("configmap/web", "running")
 			s.change(0, "2 of 2", "set A=2 B=2")
