@@ -227,6 +227,13 @@ func TestProposalsOfLogins(t *testing.T) {
 	for _, id := range []string{byEmail, bySubject, byKey} {
 		n.wantApproval(t, session, id, http.StatusForbidden)
 		n.wantApproval(t, key, id, http.StatusForbidden)
+		for credential, want := range map[string]bool{session: true, key: true, adminKey: false} {
+			resp := mustDo(t, "GET", n.url+"/api/v1/proposals/"+id, credential, "")
+			var p proposalInfo
+			if err := json.Unmarshal(resp.body, &p); err != nil || p.Own != want {
+				t.Errorf("got %v, want own=%v", resp, want)
+			}
+		}
 	}
 	n.wantApproval(t, session, n.propose(t, adminKey, "web", `{"D":"2"}`), http.StatusOK)
 
