@@ -47,7 +47,10 @@ func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 }
 
 // noteCrash makes the group down if no other member is up. A group that has never passed anything must
-// crash twice, because once is often a mistyped command.
+// crash twice, because once is often a mistyped command. A member that is still starting is not up.
+//
+// If members keep crashing within a minute of their verdict, and at most crashMemory apart, the
+// next must outlive them by half to end the outage.
 func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
 	isFirst := g.crashedAt.IsZero() && !g.IsDown
 	if now.Sub(g.crashedAt) > crashMemory {
