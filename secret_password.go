@@ -13,7 +13,8 @@ import (
 )
 
 // looksLikePassword reports whether a setting appears to hold an unencrypted credential, either as
-// its value or somewhere inside it.
+// its value or somewhere inside it. It recognizes a name that suggests a password, a random value
+// under a name such as APP_KEY, a well-known kind of token, and a password in a URL or a field.
 func looksLikePassword(name, value string) bool {
 	value = strings.TrimSpace(value)
 	if redact(value) == redactedValue {
