@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -260,6 +261,20 @@ func (b *browser) openAtWidth(n *node, key, address string, width int) *tab {
 	return t
 }
 
+// openOnPhone is openSignedIn with a narrow touch screen.
+func (b *browser) openOnPhone(n *node, key, address string) *tab {
+	b.tb.Helper()
+	t := b.openAtWidth(n, key, address, 390)
+	t.enableTouch()
+	return t
+}
+
+func (t *tab) enableTouch() {
+	t.tb.Helper()
+	t.call(t.session, "Emulation.setTouchEmulationEnabled", map[string]any{"enabled": true, "maxTouchPoints": 5})
+	t.waitFor(`matchMedia('(pointer: coarse)').matches`)
+}
+
 // handleEvent records unexpected console messages, exceptions and requests to other hosts.
 func (t *tab) handleEvent(m devtoolsMessage) {
 	var e struct {
@@ -381,6 +396,28 @@ func (t *tab) waitText(words string, selector ...string) {
 func (t *tab) waitGone(words string) {
 	t.tb.Helper()
 	t.waitFor(`!document.body.innerText.includes(` + jsString(words) + `)`)
+}
+
+// waitInView waits until an element is on the screen without scrolling, and nothing covers it.
+func (t *tab) waitInView(selector string) {
+	t.tb.Helper()
+	t.waitFor(`(e => {
+		const {left, top, bottom} = e.getBoundingClientRect()
+		return [top + 4, bottom - 4].every(y => e.contains(document.elementFromPoint(left + 12, y)))
+	})(document.querySelector(` + jsString(selector) + `))`)
+}
+
+// checkView checks that the page is no wider than the screen. Outside Details, no review, card or banner may
+// name the leader, a flag, a role or an API key.
+func (t *tab) checkView(view string) {
+	t.tb.Helper()
+	if got := t.evalString(`document.documentElement.scrollWidth <= innerWidth`); got != "true" {
+		t.tb.Errorf("%s is wider than the screen", view)
+	}
+	text := t.evalString(`[...document.querySelectorAll('#dialog, #failures .notice, .rollout')].map(e => e.innerText).join('\n')`)
+	if jargon := regexp.MustCompile(`(?i)leader|\s-[a-z]+|\brole\b|API key`).FindString(text); jargon != "" {
+		t.tb.Errorf("%s shows %q: %s", view, jargon, text)
+	}
 }
 
 // control returns an expression for the usable form control with an ARIA label.
@@ -526,9 +563,11 @@ func (t *tab) review() {
 	t.waitReview()
 }
 
+// waitReview waits for a review. Its comment has the focus, unless that would open a phone's keyboard.
 func (t *tab) waitReview() {
 	t.tb.Helper()
-	t.waitFor(`$('dialog').open && document.activeElement.ariaLabel === 'Comment'`)
+	t.waitFor(`$('dialog').open && !!$('save') &&
+		(document.activeElement.ariaLabel === 'Comment') !== matchMedia('(pointer: coarse)').matches`)
 }
 
 // confirm saves the open review, and waits until the web UI reports success.
@@ -607,6 +646,8 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 			report.Reason = map[string]string{stateFailed: strings.Repeat("the probe returned status 503. ", 20), stateWaiting: "waiting for node@pay-2"}[state]
 			keepReporting(t, n, issued.Key, to, report)
 		}
+		json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/ana", `{"role":"reader","namespaces":["pay-*"],"proposes":["pay-*"]}`).body, &issued)
+		n.propose(t, issued.Key, to, `{"debug":true,"MOTD":"Open every day\nuntil Christmas"}`)
 	}
 
 	p.visit("#/")
@@ -631,8 +672,15 @@ func visitTaskViews(t *testing.T, p *tab, n *node, check func(view string)) {
 	if lines := p.evalString(widenTimesJS + `document.querySelector('tbody a[href*=compare]').getClientRects().length`); lines != "1" {
 		t.Errorf("width %s: the link to the changes takes %s lines", p.evalString("innerWidth"), lines)
 	}
+	p.click("Proposals")
+	p.waitText("Awaits your approval", "tbody")
+	check("proposals")
+	p.click("Proposal " + fmt.Sprint(n.proposals(t)[0].ID))
+	p.waitText("Used by", "#reach")
+	check("proposal")
 	p.visit("#/-/sharing/" + to)
 	p.waitText("pay-server", "#readers")
+	p.waitText("pay-server", "#access")
 	check("sharing")
 	p.visit("#/-/secrets")
 	p.waitText("ana cannot decrypt it", "tbody")
@@ -914,8 +962,7 @@ func TestConsoleLayout(t *testing.T) {
 	for _, width := range []int{1280, 900, 360} {
 		p := b.openAtWidth(n, adminKey, "", width)
 		if width < 500 {
-			p.call(p.session, "Emulation.setTouchEmulationEnabled", map[string]any{"enabled": true, "maxTouchPoints": 5})
-			p.waitFor(`matchMedia('(pointer: coarse)').matches`)
+			p.enableTouch()
 		}
 		check := func(view string) {
 			t.Helper()

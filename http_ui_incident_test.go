@@ -7,9 +7,11 @@ package main
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 )
 
@@ -49,10 +51,9 @@ func TestConsoleIncident(t *testing.T) {
 	p.closeDialog()
 	p.review()
 	p.waitText("Up to 2 instances", "#skip")
-	p.waitText("not rolled back", "#impact")
+	p.waitText("not rolled back", "#forecast")
 	p.waitFor(`!$('skip').querySelector('input').checked`)
 	p.click("Skip the rollout")
-	p.waitGone("rolled back automatically")
 	p.click("Save in production")
 	p.waitText("2 of 2 instances updated. 2 failing", "#toast")
 	waitForStarts(t, instances, "old typo", "old typo")
@@ -74,6 +75,9 @@ func TestConsoleIncident(t *testing.T) {
 	p.fill("Value", "new")
 	p.review()
 	p.click("Skip the rollout")
+	p.waitText("Cannot skip", "#skip .danger")
+	p.checkView("refusal to skip the rollout")
+	p.evalString(`document.querySelector('#skip .danger summary').click(), ''`)
 	p.waitText("PENDING", "#skip .danger")
 	p.evalString(`document.querySelector('#skip .danger a').click(), ''`)
 	p.click("Restore all")
@@ -88,6 +92,120 @@ func TestConsoleIncident(t *testing.T) {
 	for _, svc := range instances {
 		svc.waitForNote("new")
 	}
+}
+
+// TestConsoleDeliverNow plays an outage in which a kill switch is saved with the defaults, from a phone.
+func TestConsoleDeliverNow(t *testing.T) {
+	t.Parallel()
+	const ns = "shop-production"
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	host := newShell(t, n.addKey(t, "shop", "app", "common", ns), n)
+	n.put(t, namesNamespace, alwaysRecipient, host.newAgeKey("age.key"))
+	n.put(t, "billing-production", "LEVEL", "1")
+	n.patch(t, ns, `{"LEVEL":"off","OLD":"old"}`)
+	cause := n.put(t, "common", "DB_HOST", "db2").Revision
+	var isSick atomic.Bool
+	health := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if isSick.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	t.Cleanup(health.Close)
+	const child = `trap 'kill $!; exit' TERM; echo "$LEVEL/$OLD/$TOKEN/$LATE" >>notes; sleep 600 & wait`
+	svc := host.startService("-rolling", "-healthy", "1s", "-probe", health.URL, "common,"+ns, "--", "sh", "-c", child)
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+
+	// The outage is on every page, although no change is rolling out.
+	p := b.openOnPhone(n, adminKey, "")
+	p.allowErrors("412")
+	isSick.Store(true)
+	p.pollUntil(`query('#failures.danger')?.innerText.includes('Outage in ` + ns + `') === true`)
+	p.waitFor(`[...document.querySelectorAll('.service-name')].map(e => e.innerText).join().startsWith('shop,common,billing')`)
+	p.checkView("outage at home")
+	p.visit("#/-/cluster")
+	p.waitInView("#failures")
+	p.visit("#/-/applications/" + ns)
+	p.waitText("Health check failed (HTTP 503)", ".rollout-summary")
+	p.waitText(fmt.Sprintf("@%d of common by ops@test changed DB_HOST", cause), ".rollout .latest")
+	p.checkView("card in an outage")
+	p.waitGone("Deliver now")
+
+	p.visit("#/" + ns + "/LEVEL")
+	p.fill("Value", "on")
+	p.review()
+	p.waitInView("#skip label")
+	p.waitFor(`query('.diff-list').nextElementSibling.contains($('skip')) && !document.activeElement.matches('input')`)
+	p.waitText("not rolled back", "#forecast")
+	p.checkView("review in an outage")
+	p.confirm()
+	n.waitForRollout(t, ns, rolloutPaused, 1)
+	n.patch(t, ns, `{"OLD":null}`)
+	n.patch(t, ns+"?seal", `{"TOKEN":"t"}`)
+	n.waitForRollout(t, ns, rolloutPaused, 1)
+	p.visit("#/" + ns)
+	p.pollUntil(`[...document.querySelectorAll('tr.setting')].filter(e => e.innerText.includes('Not rolled out')).length === 2`)
+	p.checkView("settings that are held up")
+
+	reader := b.openSignedIn(n, n.addKey(t, "bo", "reader", ns), "#/-/applications/"+ns)
+	reader.waitText("has not been rolled out", ".rollout")
+	reader.waitGone("Deliver now")
+
+	// A change during the review is not delivered unseen.
+	p.call(p.session, "Page.bringToFront", nil)
+	p.visit("#/-/applications/" + ns)
+	p.waitText("Deliver now", ".rollout")
+	p.checkView("card with pending changes")
+	p.click("Deliver now")
+	p.waitText("LEVEL off → on OLD old → deleted TOKEN new (secret)", ".diff-list")
+	p.checkView("delivery")
+	latest := n.put(t, ns, "LATE", "late").Revision
+	p.click("Deliver now in production")
+	p.waitText("LATE new late", ".diff-list")
+	if verdict := n.waitForRollout(t, ns, rolloutPaused, 1); verdict.layer(ns).Good >= cause {
+		t.Fatalf("got %+v before the second review", verdict)
+	}
+	p.click("Deliver now in production")
+	p.waitText("1 of 1 instance updated", "#toast")
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	svc.waitForNote("on//t/late")
+	if got := n.lastEvent(t, ns).Revision; got != latest {
+		t.Errorf("the delivery has written revision %d", got)
+	}
+
+	isSick.Store(false)
+	p.pollUntil(`!$('failures')`)
+}
+
+// TestConsoleServiceDown checks the notice and the card of a group whose last instance has crashed.
+func TestConsoleServiceDown(t *testing.T) {
+	t.Parallel()
+	const ns = "shop-production"
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "billing-production", "LEVEL", "1")
+	n.patch(t, ns, `{"LEVEL":"1","SWITCH":"off"}`)
+	host := newShell(t, n.addKey(t, "shop", "app", ns), n)
+	outage := filepath.Join(t.TempDir(), "outage")
+	host.env = append(host.env, "OUTAGE="+outage)
+	start := func() *service {
+		return host.startService("-rolling", "-healthy", "1s", ns, "--", "sh", "-c", crashScript)
+	}
+	svc := start()
+	n.waitForRollout(t, ns, rolloutComplete, 1)
+	writeFile(t, outage, "")
+	svc.waitForExit(3)
+
+	p := b.openSignedIn(n, adminKey, "")
+	p.waitText("Outage in "+ns, "#failures.danger")
+	p.waitText("Down", "tbody tr:first-child")
+	n.put(t, ns, "SWITCH", "on")
+	p.visit("#/-/applications/" + ns)
+	p.waitText("SWITCH has not been rolled out", ".rollout")
+	p.checkView("service that is down")
+	p.click("Deliver now")
+	p.click("Deliver now in production")
+	p.waitText("Delivering", "#toast")
+	start().waitForNote("1/on")
+	p.pollUntil(`!$('failures')`)
 }
 
 // dropRequests makes the requests whose URL matches a pattern fail, or none if it is empty.
@@ -118,15 +236,16 @@ func TestConsoleReviewInOutage(t *testing.T) {
 	p.dropRequests("common/programs")
 	p.fill("Value", "2")
 	p.review()
-	p.waitFor(`!!document.querySelector('#impact .warning') && !$('skip').hidden`)
+	p.waitFor(`!!document.querySelector('#impact .warning') && $('skip').checkVisibility()`)
 	p.dropRequests("")
 	p.pollUntil(`$('skip').innerText.includes('Up to 2 instances')`)
 
-	// Only the healthy group can have the change rolled back, and it needs no tab for that.
-	p.waitText("API key down", "#impact .error")
-	p.waitText("rolled back automatically", "#impact")
-	p.waitGone("not rolled back")
-	p.waitGone("Roll back if it fails")
+	// Only the healthy group can have the change rolled back.
+	p.waitText("1 of 1 instance of sh is failing", "#impact .error")
+	p.waitText("is rolled back automatically if a healthy instance fails", "#forecast")
+	p.checkView("review of a shared layer in an outage")
+	p.evalString(`$('impact').querySelector('summary').click(), ''`)
+	p.waitText("API key down", "#impact")
 }
 
 // TestConsoleReviewStaysCurrent keeps one review open while requests are dropped, an outage begins and
@@ -142,8 +261,8 @@ func TestConsoleReviewStaysCurrent(t *testing.T) {
 	p.allowErrors("409", "412")
 	p.waitText("1 healthy", "#status")
 	const (
-		isUnknown   = `!!document.querySelector('#impact .warning') && !document.querySelector('#impact .error')`
-		isProtected = `$('impact').innerText.includes('rolled back automatically')`
+		isUnknown   = `!!document.querySelector('#impact .warning') && !$('forecast') && !document.querySelector('#impact .error')`
+		isProtected = `$('impact').innerText.includes('is rolled back automatically')`
 		isRefused   = `!!document.querySelector('#skip .danger a')`
 	)
 
@@ -219,14 +338,14 @@ func TestConsoleWhatHappened(t *testing.T) {
 	p := b.openSignedIn(n, adminKey, "#/-/applications/shop")
 	p.allowErrors("412")
 	n.patch(t, "shop", `{"FIRST":"1","LEVEL":"bad"}`)
-	p.waitText("FIRST, LEVEL was rolled back", "#rollback")
+	p.waitText("FIRST, LEVEL was rolled back", ".rollout")
 	n.waitForRollout(t, "shop", rolloutComplete, 1)
 
 	n.patch(t, "shop?now", `{"LEVEL":"bad","SECOND":"1"}`)
 	kept := n.get(t, "shop", "LEVEL").Revision
 	p.waitText("Rollout failed", ".rollout")
 	p.waitText("LEVEL, SECOND", ".rollout")
-	p.waitFor(`$('rollouts').offsetTop < $('rollback').offsetTop`)
+	p.waitFor(`query('.conclusion').offsetTop < query('.rollback').offsetTop`)
 	p.click(fmt.Sprint("@", kept))
 	p.waitText("good", ".change[aria-current] del")
 	p.click(fmt.Sprintf("Undo revision %d of shop", kept))
@@ -262,9 +381,11 @@ func TestConsoleVariables(t *testing.T) {
 	p.visit("#/shop-base/LEVEL")
 	p.fill("Value", "changed")
 	p.review()
+	p.waitText("not rolled back", "#forecast")
+	p.click("Details")
 	p.waitText("API key viewer", "#impact")
-	p.waitFor(`!$('impact').innerText.includes('API key shop') && $('impact').children.length === 2`)
-	p.confirm()
+	p.waitFor(`!$('impact').innerText.includes('API key shop')`)
+	p.click("Save")
 	p.waitText("1 of 2 instances updated. 1 unaffected", "#toast")
 
 	// One layer is hidden from this API key.

@@ -55,7 +55,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 
 	// A rollback is still visible in a tab that is opened afterwards.
 	n.put(t, ns, "LEVEL", "bad")
-	p.waitText("to LEVEL was rolled back", "#rollback")
+	p.waitText("to LEVEL was rolled back", ".rollout")
 	rollback := n.lastEvent(t, ns).Revision
 	p = b.openSignedIn(n, adminKey, "")
 	p.waitText("3 healthy Up to date Earlier rollback", ".activity")
@@ -80,7 +80,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 	p.visit("#/" + ns + "/OTHER")
 	p.fill("Value", "1")
 	p.review()
-	p.waitText("API key shop no longer has access", "#impact")
+	p.waitText("no longer have access", "#impact")
 }
 
 // TestConsoleStoppedRollouts checks on a phone that a notice leads with the leader's conclusion, and
@@ -105,7 +105,7 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 	p := b.openAtWidth(n, adminKey, "#/api/LEVEL", 390)
 	p.fill("Value", "2")
 	p.save()
-	p.waitText("Rollout paused in api. The change is not the cause.", "#failures")
+	p.waitText("The change to LEVEL is not the cause", "#failures")
 	const isWhole = `[...$('failures').querySelectorAll('p')].every(e => e.scrollHeight <= e.clientHeight) && $('top').offsetHeight < innerHeight / 5`
 	p.waitFor(isWhole)
 	p.click("Details")
@@ -117,16 +117,17 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 	p.click("Secret")
 	p.fill("Value", "bad")
 	p.review()
-	p.waitText("The leader will not roll this change back if sh fails, because a secret would revert to plaintext.", "#impact")
-	p.waitGone("rolled back automatically")
-	p.waitGone("Roll back if it fails")
-	p.confirm()
-	p.waitText("2 rollouts have stopped: 1 failed, 1 paused.", "#failures")
+	p.waitText("not rolled back", "#forecast")
+	p.click("Details")
+	p.waitText("a secret would revert to plaintext", "#impact")
+	p.click("Save")
+	p.waitText("Outage in api. 1 rollout has stopped: 1 failed.", "#failures")
 	p.waitFor(isWhole + ` && document.querySelectorAll('.notice').length === 1`)
 	p.click("Details")
 	p.waitText("cannot be restored: LEVEL would revert to plaintext", "#failures")
+	p.waitText("cannot be restored", "#outcomes")
 	p.waitGone("Restore the last good settings")
-	p.waitFor(`!$('toast').innerText && !$('outcomes').innerText`)
+	p.waitFor(`!$('toast').innerText`)
 	p.visit("#/")
 	p.waitText("Paused", ".activity")
 	p.waitText("Rollout failed", ".activity")
@@ -151,4 +152,42 @@ func TestConsoleDeletedLayer(t *testing.T) {
 	p.waitText("sh@", ".rollout tbody")
 	n.patch(t, "rules", `{"RULES_FOR":"shop","LEVEL":"2|3"}`)
 	p.waitText("cannot be restored: LEVEL must be", ".rollout")
+}
+
+// TestConsoleRollbackOnPhone saves a bad value in a shared layer. Its rollback must not look like a success.
+func TestConsoleRollbackOnPhone(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	const ns = "shop-production"
+	n.put(t, "common", "LEVEL", "1")
+	n.put(t, ns, "NAME", "shop")
+	key := n.addKey(t, "shop", "app", "common", ns)
+	for range 2 {
+		startRolling(t, key, n, "common,"+ns)
+	}
+	n.waitForRollout(t, ns, rolloutComplete, 2)
+
+	p := b.openOnPhone(n, adminKey, "#/common/LEVEL")
+	p.fill("Value", "bad")
+	p.save()
+	p.waitText("was rolled back", "#outcomes")
+	p.waitInView("#outcomes .toast")
+	n.waitForRollout(t, ns, rolloutComplete, 2)
+	for _, layer := range []string{"common", ns} {
+		p.visit("#/" + layer)
+		p.visit("#/-/applications/" + layer)
+		p.waitText("Up to date", ".rollout")
+		p.waitText("LEVEL was rolled back", ".rollout")
+		p.waitInView(".rollout .rollback")
+		p.waitGone("have passed")
+	}
+	p.waitInView("#outcomes .toast")
+	p.checkView("rollback")
+	p.click("Dismiss outcome")
+	p.waitFor(`!$('outcomes').innerText`)
+
+	// After a later change, the card is about that one.
+	n.put(t, ns, "NAME", "store")
+	p.waitText("2 of 2 instances have passed", ".rollout")
+	p.waitText("An earlier change to LEVEL was rolled back", ".rollout")
 }

@@ -571,44 +571,47 @@ func TestConsoleRollout(t *testing.T) {
 		p.review()
 		p.waitText("Used by: sh@", "#impact")
 		p.waitText("Applies on next start: bash@", "#impact")
-		p.waitText("Roll back if it fails Keep this tab open", "#dialog")
+		p.waitText("not rolled back", "#forecast")
 	}
 	review("2")
 	p.confirm()
 	p.waitText("1 of 1 instance updated. Applies on next start: bash@", "#toast")
 	v.waitForNote("2")
 
-	// The tab rolls a bad change back by default. Its polling continues after a failed request, and
-	// after an empty list from a restarted node.
+	// The tab rolls nothing back, but offers to. Its polling continues after a failed request, and after
+	// an empty list from a restarted node.
 	review("bad")
 	p.evalString(`(realFetch => {
 		const responses = [() => Promise.reject(new TypeError()), () => Response.json({items: []}, {headers: {'Confman-Node': 'node1'}})]
 		window.fetch = async (url, init) => /namespaces.*programs/.test(url) && responses.length ? responses.shift()() : realFetch(url, init)
 	})(fetch), 0`)
 	p.click("Save")
-	p.waitText("failed: exit status 3. It was rolled back in", "#outcomes")
+	p.waitText("failed: exit status 3. Restore the last good settings", "#outcomes")
+	checkValues(t, n, ns, map[string]string{"LEVEL": "bad"})
+	p.checkView("failure of a saved change")
+	p.click("Restore the last good settings")
+	p.confirm()
 	p.waitValue("2")
-	v.waitForNote("2")
-	p.click("Dismiss outcome")
+	p.waitFor(`!$('outcomes').innerText`)
 	s.waitForPrograms(ns, `(?m)^sh@\S+ .* running`)
 	p.pollUntil(`!$('failures')`)
 
-	// Otherwise the change stays, and the next editor is not blamed for it.
+	// The next editor is not blamed for a change that stays.
 	review("bad")
-	p.click("Roll back if it fails")
 	p.click("Save")
 	p.waitText("Rollout failed in shop.", "#failures")
-	blame := fmt.Sprintf("Revision @%d by ops@test changed LEVEL. Reported by", n.get(t, ns, "LEVEL").Revision)
+	blame := fmt.Sprintf("Revision @%d by ops@test changed LEVEL.", n.get(t, ns, "LEVEL").Revision)
 	bo := b.openSignedIn(n, c.putAPIKey("bo", `{"role":"admin"}`), "#/"+ns+"/COLOR")
 	bo.fill("Value", "red")
 	bo.review()
 	bo.waitText(blame, "#failed")
 	bo.waitText("Used by", "#impact")
-	bo.waitGone("Roll back if it fails")
+	bo.checkView("review after a failure")
 	bo.confirm()
 	bo.visit("#/-/cluster")
 	bo.click("Details")
 	bo.waitText(blame, "#failures")
+	bo.evalString(`fill($('outcomes'))`) // the tab has an offer of its own
 	bo.click("Restore the last good settings")
 	bo.waitText("1 setting will change in one revision. LEVEL bad → 2", "#dialog")
 	bo.waitGone("Duration")
@@ -616,11 +619,11 @@ func TestConsoleRollout(t *testing.T) {
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2", "COLOR": "red"})
 	mustContain(t, n.lastEvent(t, ns).Comment, rollbackComment)
 	p.call(p.session, "Page.bringToFront", nil)
-	p.waitFor(`!$('failures')`)
+	p.waitFor(`!$('failures') && !$('outcomes').innerText`)
 }
 
 // TestConsoleRollingGroups checks that the web UI shows the leader's verdict on -rolling instances,
-// and rolls a change back only if the leader cannot.
+// and offers the way back if the leader cannot roll a change back.
 func TestConsoleRollingGroups(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), startConsoleCluster(t, 1) // isolated, because every page shows a failure
@@ -642,27 +645,30 @@ func TestConsoleRollingGroups(t *testing.T) {
 		p.visit("#/" + ns + "/LEVEL")
 		p.fill("Value", level)
 		p.review()
-		p.waitText(want, "#dialog")
+		p.waitText(want, "#forecast")
+		p.checkView("review of " + ns)
 	}
 
-	review("as-app", "2", "rolled back automatically")
-	p.waitGone("Roll back if it fails")
+	review("as-app", "2", "is rolled back")
 	p.confirm()
 	p.waitText("2 of 2 instances updated", "#toast")
-	review("as-app", "bad", "rolled back automatically")
+	review("as-app", "bad", "is rolled back")
 	p.click("Save")
 	p.waitText("was rolled back in", "#rollback")
 	if e := n.lastEvent(t, "as-app"); e.Actor != "as-app" || n.get(t, "as-app", "LEVEL").Value != "2" {
 		t.Errorf("got %s, want a rollback to 2 by the leader", e.raw)
 	}
-	p.waitFor(`!$('outcomes').children.length`)
-
-	review("as-reader", "bad", "Roll back if it fails")
-	p.waitText("The leader will not roll this change back if sh fails, because the API key does not have the role app", "#impact")
-	p.click("Save")
-	p.waitText("It was rolled back in", "#outcomes")
-	p.waitText("This setting does not exist", "#panel")
 	p.click("Dismiss outcome")
+
+	review("as-reader", "bad", "is not rolled back")
+	p.click("Details")
+	p.pollUntil(`$('impact').innerText.includes('role app')`) // it stays open
+	p.click("Save")
+	p.waitText("Restore the last good settings", "#outcomes")
+	checkValues(t, n, "as-reader", map[string]string{"LEVEL": "bad"})
+	p.click("Restore the last good settings")
+	p.confirm()
+	p.waitText("This setting does not exist", "#panel")
 	n.waitForRollout(t, "as-reader", rolloutComplete, 2)
 	p.pollUntil(`!$('failures')`) // the notice of that failure looks like the one below
 
@@ -716,14 +722,14 @@ func TestConsoleLockedOut(t *testing.T) {
 
 	// The group is locked out between the review and the save.
 	review("2")
-	p.waitText("Roll back if it fails", "#dialog")
+	p.waitText("not rolled back", "#forecast")
 	if resp, err := do("DELETE", n.url+"/api/v1/keys/old", adminKey, ""); err != nil || resp.status != http.StatusNoContent {
 		t.Fatalf("revoking the API key: got %v, %v", resp, err)
 	}
 	p.waitFor(instances + `.then(({lockedOut}) => lockedOut.length === 1)`)
 	p.click("Save")
 	p.waitSaved()
-	p.waitFor(`state.guardedChanges === 0`)
+	p.waitFor(`/Saved as @\d+\./.test($('toast').innerText)`) // its first report of progress
 	checkLacks("toast", `Gone|instance`)
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2"})
 
@@ -731,7 +737,10 @@ func TestConsoleLockedOut(t *testing.T) {
 	checkLacks("failures", `.`)
 	p.visit("#/" + ns)
 	p.click("Applications")
-	p.waitText("API key old no longer has access, so its instances of sh may still run old settings.")
+	p.waitText("no longer have access", ".rollout")
+	p.checkView("locked-out group")
+	p.click("Details")
+	p.waitText("API key old", ".rollout")
 	checkLacks("total", `instance`)
 
 	// A review names only the instances that still have access.
@@ -759,52 +768,58 @@ func TestConsoleWatches(t *testing.T) {
 		}
 	}
 	p := b.openSignedIn(n, adminKey, "")
-	save := func(key, value string, isGuarded bool) {
+	save := func(key, value string) {
 		t.Helper()
 		p.visit("#/" + ns + "/" + key)
 		p.fill("Value", value)
 		p.review()
-		p.waitText("Roll back if it fails", "#dialog")
-		if !isGuarded {
-			p.click("Roll back if it fails")
-		}
+		p.waitText("Used by", "#impact")
 		p.click("Save")
 		p.waitSaved()
 	}
-	waitForRollback := func() {
+	// restore waits for a message about each failed change, and takes the first offer.
+	restore := func(failed int, offer string) {
 		t.Helper()
-		p.waitFor(`$('outcomes').innerText.includes('It was rolled back') && state.guardedChanges === 0`)
+		p.waitFor(fmt.Sprintf(`$('outcomes').querySelectorAll('.row button').length === %d`, failed))
+		p.click(offer)
+		p.confirm()
 		report(stateRunning, latest())
+		p.waitText("2 of 2 instances updated", "#toast")
 		p.pollUntil(`!$('failures')`)
 		p.evalString(`fill($('outcomes'))`)
 	}
 
 	// A second save does not end the watch on the first.
 	good := latest()
-	save("A", "bad", true)
-	save("B", "other", false)
+	save("A", "bad")
+	save("B", "other")
 	report(stateFailed, good)
-	waitForRollback()
+	restore(2, "Restore the last good settings")
 	checkValues(t, n, ns, map[string]string{"A": "good", "B": "other"})
 
-	// A rollback does not restore a value that never passed.
+	// The offer does not restore a value that never passed.
 	good = latest()
-	save("A", "bad", false)
-	save("A", "worse", true)
+	save("A", "bad")
+	save("A", "worse")
 	report(stateFailed, good)
-	waitForRollback()
+	restore(1, "Restore the last good settings")
+	checkValues(t, n, ns, map[string]string{"A": "good"})
+
+	// No good settings are known of instances that have never run.
+	save("A", "bad")
+	report(stateFailed, 0)
+	restore(1, "Undo failed revision")
 	checkValues(t, n, ns, map[string]string{"A": "good"})
 
 	// A -rolling instance that stopped before the change is not missed once its report expires.
 	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "",
 		"Confman-Running", `{"id":"r0123456789ab-a","state":"running","name":"node@web1"}`)
-	save("A", "better", true)
+	save("A", "better")
 	report(stateRunning, latest())
-	p.waitFor(`state.guardedChanges === 0`)
-	checkValues(t, n, ns, map[string]string{"A": "better"})
+	p.waitText(fmt.Sprintf("@%d. 2 of 2 instances updated", latest()), "#toast")
 
 	// Instances that die after they have passed are not counted as updated.
-	save("A", "fatal", true)
+	save("A", "fatal")
 	report(stateRunning, latest())
 	p.waitText("2 of 2 instances updated", "#toast")
 	report(stateFailed, latest())
@@ -1873,7 +1888,9 @@ func TestConsoleSyncedObjects(t *testing.T) {
 	db.Seen = latest()
 	db.Reason = "not owned by sync"
 	report(db)
-	p.waitText("secret/db@shop failed: not owned by sync. It was rolled back in", "#outcomes")
+	p.waitText("secret/db@shop failed: not owned by sync", "#outcomes")
+	p.click("Restore the last good settings")
+	p.confirm()
 	p.waitValue("2")
 	p.visit("#/-/applications/" + ns)
 	p.waitText(fmt.Sprintf("@%d Changes since not owned by sync", db.Revision), "tbody")

@@ -6,8 +6,8 @@ import {loadLive} from './store.js'
 import {getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, pageHeader, recordCell, recordTable, openDialog,
   cancelButton, submitButton, showError} from './components.js'
-import {state, isUnrestrictedAdmin} from './state.js'
-import {isSystem, matchesPattern, namesNamespace} from './services.js'
+import {state, grantsOf, isUnrestrictedAdmin} from './state.js'
+import {isSystem, matchesPattern, patternsOverlap, namesNamespace} from './services.js'
 import {ago, longDate, mono, runCommand, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -15,11 +15,13 @@ import {h, fill} from './dom.js'
  * Describes what an API key or the current user may do.
  * @param {import('./state.js').Access} access
  */
-export function describeAccess({role, namespaces, reads, through, grants = []}) {
-  if (through) return h('p', 'SSO user with the permissions of ', mono(through.join(', ') || 'no API key'))
-  const all = [{role, namespaces}, ...reads ? [{role: 'reader', namespaces: reads}] : grants.slice(1)]
-  return all.map(({role, namespaces}) =>
-    h('p', role === 'admin' ? 'Read-write access to ' : 'Read access to ',
+export function describeAccess(access) {
+  if (access.through) {
+    return h('p', 'SSO user with the permissions of ', mono(access.through.join(', ') || 'no API key'))
+  }
+  const phrases = {admin: 'Read-write access to ', approver: 'Proposes and approves in ', proposer: 'Proposes in '}
+  return grantsOf(access).map(({role, namespaces}) =>
+    h('p', phrases[role] ?? 'Read access to ',
       namespaces && !namespaces.includes('*') ? mono(namespaces.join(', ')) : 'all namespaces',
       role === 'app' && ', and rolls back a change that fails'))
 }
@@ -77,6 +79,8 @@ function keyRow(key, all, unused) {
 }
 
 const splitList = text => text.split(/[\s,]+/).filter(Boolean)
+
+const optionalList = ({value}) => splitList(value).length ? splitList(value) : undefined
 
 const validateName = text =>
   /^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$/.test(text) ? {}
@@ -153,6 +157,7 @@ function editKey(key, notice) {
     key && !key.namespaces ? 'all' : 'some')
   const namespaces = patternsInput(key?.namespaces, 'shop-dev, billing-*')
   const reads = patternsInput(key?.reads, 'optional')
+  const proposes = patternsInput(key?.proposes, 'optional'), approves = patternsInput(key?.approves, 'optional')
   const expiry = expiryPicker(key?.notAfter)
   const readsField = field('Additional read-only namespaces', reads, validatePatterns)
   const updateReads = () => { readsField.hidden = reads.disabled = scope.value === 'all' }
@@ -162,16 +167,18 @@ function editKey(key, notice) {
   const body = [
     notice, !key && field('API key name', name, validateName), field('Role', role), field('Scope', scope),
     showWhen(scope, 'some', field('Allowed namespaces', namespaces, text => validatePatterns(text, true)), namespaces),
-    readsField, expiry.element,
+    readsField, field('May propose changes to', proposes, validatePatterns),
+    field('May propose and approve changes to', approves, validatePatterns), expiry.element,
   ]
   const open = () => openDialog({
     title: key ? ['Edit API key ', mono(key.name)] : 'New API key', body,
     actions: [cancelButton(), submitButton('Review')],
     onSubmit() {
-      const isLimited = scope.value === 'some', readOnly = isLimited ? splitList(reads.value) : []
+      const isLimited = scope.value === 'some'
       reviewKey(key, key?.name ?? name.value.trim(), {
         role: role.value, principal: key?.principal, notAfter: expiry.value,
-        namespaces: isLimited ? splitList(namespaces.value) : null, reads: readOnly.length ? readOnly : undefined,
+        namespaces: isLimited ? splitList(namespaces.value) : null, reads: isLimited ? optionalList(reads) : undefined,
+        proposes: optionalList(proposes), approves: optionalList(approves),
       }, open)
     },
   })
@@ -191,17 +198,26 @@ async function showConflict(name, policy) {
     describePolicy('Your change', policy)))
 }
 
+/** Returns the patterns in which an API key proposes or approves, although it can also write. */
+function bypassedPatterns({role, namespaces, proposes = [], approves = []}) {
+  const isWritable = pattern => role === 'admin' && (namespaces ?? ['*']).some(own => patternsOverlap(own, pattern))
+  return [...new Set([...proposes, ...approves])].filter(isWritable)
+}
+
 /**
  * Reviews the policy of an API key. old is undefined for a new one. The server keeps its issuer and
  * claims.
  */
 function reviewKey(old, name, policy, onBack) {
-  const unmatched = describeUnmatched([...policy.namespaces ?? [], ...policy.reads ?? []])
+  const unmatched = describeUnmatched(grantsOf(policy).flatMap(({namespaces}) => namespaces ?? []))
+  const unchecked = bypassedPatterns(policy)
   review({
     title: [old ? 'Change API key ' : 'Create API key ', mono(name)], verb: old ? 'Save' : 'Create',
     notes: [
       old && describePolicy('Before', old), describePolicy(old && 'After', policy),
       unmatched && callout('warning', unmatched),
+      unchecked.length > 0 && callout('warning', 'Its read-write access overlaps ', mono(unchecked.join(', ')),
+        ', so it needs no approval there. Narrow the allowed namespaces.'),
     ],
     request: {
       method: 'PUT', path: '/keys/' + name,

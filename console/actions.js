@@ -3,12 +3,13 @@
 import {review, reviewBatch, serverWarning} from './review.js'
 import {lastGoodRequest} from './failures.js'
 import {changesOf} from './verdict.js'
+import {loadRollouts, layerOf} from './programs.js'
 import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
-import {batchRequest, send, getAll} from './api.js'
+import {quiet, configPath, batchRequest, send, get, getAll} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
-import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
+import {state, canEdit, canWrite, whyNotEditable, getDraft, setDraft, watchUser, href, viewHref, go} from './state.js'
 import {isValidNamespace, recipientsKey, rollbackComment, spellOverride} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
@@ -22,11 +23,7 @@ export function validateNamespace(ns) {
   if (!isValidNamespace(ns)) {
     return {error: 'A namespace name must start with a letter or digit and contain only letters, digits and . _ -'}
   }
-  if (!canWrite(ns)) {
-    return {
-      error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace',
-    }
-  }
+  if (!canEdit(ns)) return {error: whyNotEditable(ns)}
   return {hint: state.namespaces.has(ns) ? '' : ['Namespace ', mono(ns), ' will be created when you save.']}
 }
 
@@ -135,6 +132,7 @@ export async function deleteNamespace(ns) {
     input: {comment: 'Deleted the namespace'},
     request: deleteRequest(ns, keys),
     isPermanent: true, // a revert cannot restore settings to a deleted namespace
+    isDirect: true,
     async onSaved() {
       await send(drop) // fails if a setting was created in the meantime
       go(href())
@@ -171,7 +169,7 @@ export function copyToNamespace(from, keys) {
 export const undo = ({namespace, revision, actor, timestamp, comment}) => reviewBatch(namespace, {
   title: ['Undo revision ', revisionLink(namespace, revision), ' of ', mono(namespace)],
   input: {comment: 'Undo revision ' + revision},
-  notes: h('p', 'Changed by ', h('b', actor), timestamp && [' ', ago(timestamp)],
+  notes: actor && h('p', 'Changed by ', h('b', actor), timestamp && [' ', ago(timestamp)],
     comment && [': ', linkify(spellOverride(comment))]),
   request: {method: 'PUT', query: {undo: revision}},
 })
@@ -187,13 +185,52 @@ export function restore(ref, keys) {
 }
 
 /** @param {import('./verdict.js').Layer} layer */
-export const restoreLastGood = async layer => reviewBatch(layer.namespace, {
-  title: ['Restore the last good settings of ', mono(layer.namespace)],
-  input: {comment: `${rollbackComment}revision ${changesOf(layer)[0].revision} failed`},
-  request: await lastGoodRequest(layer),
-  isRecovery: true,
-  isPermanent: true, // a revert would store the bad values again
-})
+export async function restoreLastGood(layer) {
+  const {namespace} = layer, why = `revision ${changesOf(layer)[0].revision} failed`
+  const prefix = canWrite(namespace) ? rollbackComment : 'Restore the last good settings: ' // no proposal may start so
+  return reviewBatch(namespace, {
+    title: ['Restore the last good settings of ', mono(namespace)],
+    input: {comment: prefix + why},
+    request: await lastGoodRequest(layer),
+    isRecovery: true,
+    isDirect: true,
+    isPermanent: true, // a revert would store the bad values again
+  })
+}
+
+/** Returns the differences of a layer from the last good settings of any group, each from the oldest. */
+async function pendingRows(ns) {
+  const layers = (await loadRollouts({namespace: ns})).items.map(group => layerOf(group, ns))
+  const revisions = new Set(layers.filter(({goodAt, changes}) => goodAt && changes).map(({goodAt}) => goodAt))
+  const rows = new Map()
+  for (const goodAt of [...revisions].sort((a, b) => b - a)) {
+    for (const row of await getAll(configPath(ns), {diff: `${ns}@${goodAt}`, consistent: true})) rows.set(row.key, row)
+  }
+  return [...rows.values()]
+}
+
+/** Gives every instance the stored changes to a layer that a rollout has not delivered. */
+export async function deliverNow(ns, notes) {
+  const hasMovedOn = watchUser()
+  // The ETag is read first, so that it fails the write if the layer changes while the rows are read.
+  const {headers} = await get(configPath(ns), {limit: 1, consistent: true}, quiet)
+  const etag = headers.get('ETag'), rows = await pendingRows(ns)
+  if (hasMovedOn()) return
+  if (!rows.length) {
+    closeDialog()
+    return toast(`No change to ${ns} is pending`)
+  }
+  const restate = entry => entry ? {value: entry.value, type: entry.type} : {delete: true}
+  const request = batchRequest(ns, rows.map(({key, to}) => [key, restate(to)]))
+  const changed = callout('warning', 'These settings changed during your review. Check them again.')
+  review({
+    title: ['Deliver the pending changes of ', mono(ns)], ns, rows, verb: 'Deliver now',
+    delivers: Number(/\d+/.exec(etag)), isDirect: true, isPermanent: true,
+    notes: [notes, h('p.muted', 'These changes are stored, but have not reached every instance.')],
+    request: {...request, headers: {'If-Match': etag}},
+    onConflict: () => deliverNow(ns, changed),
+  })
+}
 
 /** Shows when a temporary change reverts, and offers to keep it or undo it now. */
 export function revertNotice(revert, change) {
@@ -203,10 +240,9 @@ export function revertNotice(revert, change) {
     await pollStatus()
   }
   return h('div.callout.info.row', icon('clock'), h('span.grow', 'Reverts automatically in ', remaining(revertsAt)),
-    canWrite(namespace) && [
-      button('Keep change', keep, {kind: 'small', 'aria-label': 'Keep change: ' + label}),
-      button('Undo now', () => undo({...revert, ...change}), {kind: 'small', 'aria-label': 'Undo now: ' + label}),
-    ])
+    canWrite(namespace) && button('Keep change', keep, {kind: 'small', 'aria-label': 'Keep change: ' + label}),
+    canEdit(namespace) &&
+      button('Undo now', () => undo({...revert, ...change}), {kind: 'small', 'aria-label': 'Undo now: ' + label}))
 }
 
 /** Permanently removes the past values of a setting. */

@@ -1,5 +1,5 @@
 import {button, copyText, toast} from './components.js'
-import {state, emit, encodeKey} from './state.js'
+import {state, emit, canWrite, encodeKey} from './state.js'
 import {duration, shellQuote} from './format.js'
 import {$, h, fill} from './dom.js'
 
@@ -126,6 +126,13 @@ export const getEntries = async (ns, query, options) => !state.namespaces.has(ns
  */
 export const batchRequest = (ns, changes) =>
   ({method: 'POST', path: '/batch/' + ns, body: {changes: Object.fromEntries(changes)}})
+
+/**
+ * Does a dry run of a write to ns. For a user who cannot write there, it is that of a proposal.
+ * @type {(ns: string, request: Request, options?: Options) => ReturnType<typeof send>}
+ */
+export const previewWrite = (ns, request, options) =>
+  send({...request, query: {propose: !canWrite(ns), ...request.query, 'dry-run': true}}, options)
 
 /** Returns a response's note with a code, or undefined. docs/reference/api.md lists the codes. */
 export const findNote = ({codedNotes = []}, code) => codedNotes.find(note => note.code === code)

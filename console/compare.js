@@ -9,7 +9,7 @@ import {maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader,
   productionBadge} from './components.js'
 import {parseTime} from './time.js'
-import {canWrite, href, viewHref, go} from './state.js'
+import {canEdit, href, viewHref, go} from './state.js'
 import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey} from './services.js'
 import {ago, count, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
@@ -50,7 +50,7 @@ export async function compareView({ns, args}, signal) {
     h('div.row', button('Compare', null, {type: 'submit'}),
       linkButton('Swap', viewHref('compare', to, from), {kind: 'quiet'})))
 
-  const canCopy = !to.includes('@') && canWrite(to) && from !== to, isRestore = namespaceOf(from) === to
+  const canCopy = !to.includes('@') && canEdit(to) && from !== to, isRestore = namespaceOf(from) === to
   const selected = new Set(), summary = h('div', {role: 'status'}), selection = h('div')
   let rows = []
   // Restoring a revision may delete a key, but copying from another namespace never does.

@@ -1,4 +1,4 @@
-import {href, viewHref} from './state.js'
+import {on, href, viewHref} from './state.js'
 import {isProduction, isSpelledIn} from './services.js'
 import {count} from './format.js'
 import {$, h, fill, query, renderList} from './dom.js'
@@ -12,6 +12,7 @@ const icons = {
   close: 'm4 4 8 8M12 4l-8 8',
   copy: 'M5.5 5.5h8v8h-8zM10.5 5.5v-3h-8v8h3',
   grid: 'M2 3h12v10H2zM2 6.5h12M6 3v10M10 3v10',
+  inbox: 'M2 9l2-6h8l2 6v4H2zM2 9h3.5l1 1.5h3l1-1.5H14',
   lock: 'M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2',
   plus: 'M8 3v10M3 8h10',
   search: 'M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9M10.5 10.5 14 14',
@@ -55,6 +56,16 @@ export const setChecked = (checkbox, checked) => { checkbox.control.checked = ch
 export const badge = (label, tone) => h('span.badge', {class: tone}, label)
 export const callout = (tone, ...content) => h('div.callout', {class: tone}, content)
 export const productionBadge = ns => isProduction(ns) && badge('Production', 'production')
+
+const openDisclosures = new Set()
+on('route', () => openDisclosures.clear())
+
+/** Hides technical content behind Details. One with the same id stays open when it is drawn again. */
+export function disclosure(id, ...content) {
+  const onclick = () => { if (!openDisclosures.delete(id)) openDisclosures.add(id) }
+  return h('details.disclosure', {open: openDisclosures.has(id)},
+    h('summary', {onclick}, 'Details', icon('chevron')), h('div', content))
+}
 
 export const emptyState = (name, title, ...content) =>
   h('div.empty', h('span.empty-icon', icon(name)), h('h2', title), content)
@@ -240,7 +251,7 @@ export function toast(...content) {
 
 /** Shows a message until the user dismisses it, who may be away when it appears. */
 export function lastingToast(...content) {
-  const element = h('div.toast', h('span', content), dismissButton('Dismiss outcome', () => element.remove()))
+  const element = h('div.toast', h('div', content), dismissButton('Dismiss outcome', () => element.remove()))
   $('outcomes').append(element)
   return element
 }

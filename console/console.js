@@ -18,10 +18,12 @@
 //   sharing.js       sharing rules, recipients, readers, and secrets that need attention
 //   compare.js       comparing namespaces and revisions
 //   search.js        search across namespaces
+//   proposal.js      one proposal, and approving or rejecting it
 //   cluster.js       the status of the nodes
 //   access.js        API keys
 //   revoke.js        revoking an API key
 //   promote.js       promoting settings to another environment
+//   proposals.js     the list of open proposals
 //   tables.js        parts that several views share
 //   import.js        importing a file
 //   export.js        file formats and export
@@ -34,8 +36,8 @@
 //   drafts.js        unsaved edits and conflicts
 //   review.js        reviewing and sending a write
 //   impact.js        the part of a review about running applications
-//   progress.js      following the rollout of a saved change, and rolling it back
-//   failures.js      polling all rollouts, and rendering those that have stopped
+//   progress.js      following the rollout of a saved change
+//   failures.js      polling all rollouts, and rendering outages and those that have stopped
 //   status.js        the health of instances and the state of their rollout
 //   verdict.js       the leader's verdict on a group, in words and as a progress bar
 //   programs.js      the instances that a change affects
@@ -54,8 +56,8 @@
 //   password.js      detecting values that look like passwords
 //   patterns.js      the patterns of password detection, shared with the CLI
 //   state.js         shared state, permissions and drafts
-//   services.js      conventions for services, environments and secrets
 //   format.js        formatting numbers, times and text
+//   services.js      conventions for services, environments and secrets
 //   dom.js           DOM helpers
 import {onKeyDown} from './keyboard.js'
 import {startShell} from './shell.js'
@@ -64,6 +66,7 @@ import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
 import {clusterView} from './cluster.js'
+import {proposalsView} from './proposals.js'
 import {pollFailures} from './failures.js'
 import {views, navigate} from './router.js'
 import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
@@ -79,6 +82,7 @@ const {variablesView} = lazy('./variables.js')
 const {sharingView, secretsView} = lazy('./sharing.js')
 const {compareView} = lazy('./compare.js')
 const {searchView} = lazy('./search.js')
+const {proposalView} = lazy('./proposal.js')
 const {accessView} = lazy('./access.js')
 const {importView} = lazy('./import.js')
 
@@ -86,6 +90,7 @@ Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
   compare: compareView, search: searchView, cluster: clusterView, access: accessView, import: importView,
   applications: applicationsView, variables: variablesView, sharing: sharingView, secrets: secretsView,
+  proposals: proposalsView, proposal: proposalView,
 })
 
 const isSignedIn = () => !!state.me.role && !$('signin')
@@ -133,6 +138,7 @@ function finishLoading() {
   poll()
   const modules = [
     'setting', 'history', 'applications', 'variables', 'sharing', 'compare', 'search', 'import', 'promote', 'help',
+    'proposal',
   ]
   for (const name of modules) import(`./${name}.js`)
 }
@@ -163,7 +169,7 @@ addEventListener('unhandledrejection', event => {
 
 addEventListener('hashchange', () => location.hash.startsWith('#key=') ? start() : isSignedIn() && navigate())
 addEventListener('keydown', onKeyDown)
-addEventListener('beforeunload', event => { if (drafts.size || state.guardedChanges) event.preventDefault() })
+addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault() })
 
 addEventListener('visibilitychange', () => { // all tabs share six connections to a node
   if (document.hidden || !isSignedIn()) return disconnect()

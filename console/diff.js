@@ -110,9 +110,9 @@ const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : 
 
 /**
  * Renders the change from one entry to another, where null means absent. Long values appear as a
- * unified diff with three lines of context.
+ * unified diff with three lines of context. With isWhole, it leaves out no line.
  */
-export function diff(from, to) {
+export function diff(from, to, {isWhole = false} = {}) {
   // A writer can forge a label.
   if (isReencryption(from?.value, to?.value)) return h('span.muted', 're-encrypted (unverified)')
   let old = displayed(from), now = displayed(to)
@@ -135,12 +135,19 @@ export function diff(from, to) {
     const isSame = script[start][0] === ' '
     while (end < script.length && (script[end][0] === ' ') === isSame) end++
     const hunk = script.slice(start, end)
-    hunks.push(isSame ? unchangedLines(hunk.map(([, line]) => line), start === 0, end === script.length)
-      : changedLines(hunk, isSingleLine))
+    const texts = hunk.map(([, line]) => line)
+    if (!isSame) hunks.push(changedLines(hunk, isSingleLine))
+    else hunks.push(isWhole ? contextLines(texts) : unchangedLines(texts, start === 0, end === script.length))
   }
-  const lines = hunks.flat(), limit = 2000
+  const lines = hunks.flat(), limit = 2000, rest = lines.slice(limit)
   return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit),
-    lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
+    rest.length > 0 && (isWhole ? joinLines(rest) : h('span', `⋯ ${count(rest.length, 'more line')}`)), retyped)
+}
+
+/** Renders the lines of a diff as one element, because thousands take seconds to lay out. */
+function joinLines(lines) {
+  const signs = {DEL: '− ', INS: '+ ', SPAN: '  '}
+  return h('span', markInvisible(lines.map(line => signs[line.tagName] + line.textContent).join('\n'), false, false))
 }
 
 /** Reports whether either side of a change may be a password. */
@@ -169,14 +176,15 @@ export function maskedDiff(key, from, to, label = key) {
   return mask
 }
 
+const contextLines = lines => lines.map(line => h('span', line || ' '))
+
 /** Collapses unchanged lines, except for three on each side of a change. */
 function unchangedLines(lines, isFirst, isLast) {
   const from = isFirst ? 0 : 3, to = lines.length - (isLast ? 0 : 3)
-  const render = lines => lines.map(line => h('span', line || ' '))
-  if (to - from < 2) return render(lines)
+  if (to - from < 2) return contextLines(lines)
   const expand = () => more.replaceWith(h('span', lines.slice(from, to).join('\n')))
   const more = h('button', {type: 'button', onclick: expand}, `⋯ ${count(to - from, 'unchanged line')}`)
-  return [...render(lines.slice(0, from)), more, ...render(lines.slice(to))]
+  return [...contextLines(lines.slice(0, from)), more, ...contextLines(lines.slice(to))]
 }
 
 /**

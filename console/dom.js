@@ -11,6 +11,9 @@ export const $ = id => /** @type {any} */ (document.getElementById(id))
 /** @type {(selector: string, root?: ParentNode) => HTMLElement} */
 export const query = (selector, root = document) => root.querySelector(selector)
 
+/** Reports whether the focus in a text field would open a keyboard that covers the page. */
+export const isTouch = () => matchMedia('(pointer: coarse)').matches
+
 const nodesOf = children => children.flat(Infinity).filter(child => child || child === 0)
 const properties = new Set(['value', 'disabled', 'checked'])
 

@@ -4,10 +4,10 @@ import {review, serverWarning} from './review.js'
 import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {typeError, validateKey} from './rules.js'
 import {isConfigEvent, renameCounterpart} from './store.js'
-import {quiet, batchRequest, send, get, getEntry, getEntries, ifMissing, problem} from './api.js'
+import {quiet, batchRequest, previewWrite, get, getEntry, getEntries, ifMissing, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
-import {on, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
+import {on, canEdit, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
 import {isSealed} from './services.js'
 import {ago, count, mono} from './format.js'
 import {$, h, patch, sleep} from './dom.js'
@@ -16,7 +16,7 @@ on('drafts route', drawBar)
 drawBar()
 
 function drawBar() {
-  const byNamespace = Map.groupBy(listDrafts().filter(({ns}) => canWrite(ns)), ({ns}) => ns)
+  const byNamespace = Map.groupBy(listDrafts().filter(({ns}) => canEdit(ns)), ({ns}) => ns)
   patch($('drafts'), [...byNamespace].map(([ns, edits]) => h('div.action-bar', {'data-ns': ns},
     h('span', h('b', count(edits.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, edits[0].key)}, ns),
       ' ', productionBadge(ns)),
@@ -50,7 +50,8 @@ export function explainRejection(ns, error) {
 
 export const showRejection = (ns, error) =>
   openDialog({
-    title: ['Cannot save to ', mono(ns)], ns, body: explainRejection(ns, error), actions: submitButton('Close'),
+    title: [canWrite(ns) ? 'Cannot save to ' : 'Cannot propose a change to ', mono(ns)], ns,
+    body: explainRejection(ns, error), actions: submitButton('Close'),
   })
 
 /** Flips a boolean setting as a draft. Flipping it back removes the draft. */
@@ -110,7 +111,7 @@ export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
   if (!inputs.has(ns)) inputs.set(ns, {})
   const request = batchRequest(ns, edits.map(({key, value, type, isSecret, base}) =>
     [key, {value, type, ...isSecret && {seal: true}, ifRevision: base?.revision ?? 0}]))
-  const warnings = await dryRun(request)
+  const warnings = await dryRun(ns, request)
   if (hasMovedOn()) return
   review({
     title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input: inputs.get(ns),
@@ -143,9 +144,9 @@ async function currentEntries(ns, keys, consistent) {
  * a rule. After a conflict, or if the node does not respond in time, the save reports any error
  * instead.
  */
-async function dryRun(request) {
-  const response = send({...request, query: {'dry-run': true}}, quiet).catch(error => {
-    if ([400, 404, 409, 413, 422].includes(error.status)) throw error
+async function dryRun(ns, request) {
+  const response = previewWrite(ns, request, quiet).catch(error => {
+    if ([400, 403, 404, 409, 413, 422].includes(error.status)) throw error
   })
   return (await Promise.race([response, sleep(3000)]))?.body.notes ?? []
 }

@@ -1,15 +1,15 @@
 import {button} from './components.js'
-import {secondsUntil} from './time.js'
-import {shortDate, clockTime} from './format.js'
+import {isDuration, secondsUntil} from './time.js'
+import {shortDate, clockTime, exactDuration} from './format.js'
 import {h} from './dom.js'
 
 const maxSeconds = 30 * 86400
 
 /**
  * Creates the picker that makes a change temporary. In the result, revert is the API parameter,
- * such as 90m, or '' for a permanent change.
+ * such as 90m, or '' for a permanent change. Call update when isProposal changes.
  */
-export function durationPicker(initial = '', onChange) {
+export function durationPicker(initial = '', onChange, isProposal) {
   let enteredAt
   const input = h('input', {
     value: initial, placeholder: '30 min, until 18:00', 'aria-label': 'Custom duration', autocomplete: 'off',
@@ -23,10 +23,11 @@ export function durationPicker(initial = '', onChange) {
   const picker = {
     element: h('div.field', {role: 'group', 'aria-label': 'Duration'},
       h('span', 'Duration'), h('div.row', h('div.segmented', presets), input), note),
-    input,
+    input, update,
     get text() { return input.value.trim() },
     get error() {
       if (Number.isNaN(seconds())) return 'Enter a duration such as 30 min, 2 h, until 18:00 or until monday 8:00'
+      if (isProposal() && seconds() && !isDuration(this.text)) return 'Enter a duration. It counts from the approval'
       return seconds() > maxSeconds ? 'The maximum is 30 days' : ''
     },
     get revert() {
@@ -42,8 +43,9 @@ export function durationPicker(initial = '', onChange) {
 
   function update() {
     enteredAt = new Date()
-    note.textContent = picker.error ||
-      (seconds() && 'Reverts automatically ' + deadline(new Date(Date.now() + seconds() * 1000)))
+    const when = () => isProposal() ? exactDuration(seconds()) + ' after the approval'
+      : deadline(new Date(Date.now() + seconds() * 1000))
+    note.textContent = picker.error || (seconds() && 'Reverts automatically ' + when())
     note.classList.toggle('error', !!picker.error)
     for (const preset of presets) preset.ariaPressed = String(preset.textContent === (picker.text || 'Permanent'))
   }

@@ -1,16 +1,23 @@
-// Polls the rollouts of all namespaces, and renders those that have failed or paused.
+// Polls the rollouts of all namespaces, and renders the outages and those that have failed or paused.
 
-import {changeLines, changesOf, concernedLayers, conclusionOf, isStopped, mayBlameChange,
-  reasonLines} from './verdict.js'
-import {loadRollouts, outside} from './programs.js'
+import {changeLines, changesOf, concernedLayers, conclusionOf, describeChange, mayBlameChange,
+  needsAttention} from './verdict.js'
+import {loadRollouts, layerOf, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
-import {quiet, configPath, send, getAll, findNote} from './api.js'
+import {quiet, configPath, send, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
 import {button} from './components.js'
-import {state, on, emit, canWrite} from './state.js'
+import {state, on, emit, canEdit, canWrite} from './state.js'
 import {recipientsKey} from './services.js'
+import {ago} from './format.js'
 import {h, coalesce} from './dom.js'
 
 /** @typedef {import('./verdict.js').Verdict} Verdict */
+
+const changesSetting = event => isConfigEvent(event) && event.key !== recipientsKey
+
+/** Returns the change that one of some events belongs to. */
+const changeOf = ({revision, actor, timestamp}, events) =>
+  ({revision, actor, timestamp, keys: events.filter(event => event.revision === revision).map(({key}) => key).sort()})
 
 const firstChanges = new Map() // by namespace@revision
 
@@ -18,12 +25,9 @@ const firstChanges = new Map() // by namespace@revision
 async function firstChange(ns, since, until) {
   if (!since || since >= until) return []
   if (!firstChanges.has(`${ns}@${since}`)) {
-    const events = (await getAll('/audit/' + ns, {since, until, 'omit-values': true}))
-      .filter(event => isConfigEvent(event) && event.key !== recipientsKey)
+    const events = (await getAll('/audit/' + ns, {since, until, 'omit-values': true})).filter(changesSetting)
     if (!events.length) return []
-    const {revision, actor} = events.at(-1)
-    const keys = events.filter(event => event.revision === revision).map(({key}) => key).sort()
-    firstChanges.set(`${ns}@${since}`, [{revision, actor, keys}])
+    firstChanges.set(`${ns}@${since}`, [changeOf(events.at(-1), events)])
   }
   return firstChanges.get(`${ns}@${since}`)
 }
@@ -63,13 +67,15 @@ export const pollFailures = coalesce(async () => {
   }
   const reports = outside(rollouts.lockedOut, response.body.items), groups = rollouts.items
   const all = [
-    ...groups.filter(isStopped),
+    ...groups.filter(needsAttention),
     ...await failuresOfReports(outside(groups, reports.filter(({state}) => state === 'failed'))),
   ]
   // One change can break several applications.
   const subjectOf = failure => JSON.stringify([failure.state, failure.hiddenChanges && failure.command,
+    failure.outage && [failure.actor, failure.idPrefix],
     concernedLayers(failure).map(layer => [layer.namespace, changesOf(layer).map(({revision}) => revision)])])
-  all.sort((a, b) => a.state.localeCompare(b.state)) // failed before paused
+  const urgency = ({outage, state}) => outage ? 0 : state === 'failed' ? 1 : 2
+  all.sort((a, b) => urgency(a) - urgency(b))
   state.failures = [...Map.groupBy(all, subjectOf).values()].map(same =>
     ({...same[0], namespaces: same.flatMap(({layers}) => layers.map(({namespace}) => namespace))}))
   state.rollouts = rollouts
@@ -82,17 +88,61 @@ on('status', () => state.health.isSilent && emit('failures')) // a poll would ta
 /** Returns the failures of the applications that use a namespace. */
 export const failuresIn = ns => state.failures.filter(({namespaces}) => namespaces.includes(ns))
 
+/** Returns the keys of a namespace whose changes are stored, but are held up by a failure. */
+export function undeliveredKeys(ns) {
+  const layers = state.rollouts.items.filter(needsAttention).map(group => layerOf(group, ns))
+  return new Set(layers.flatMap(layer => layer?.changes ?? []).flatMap(({keys}) => keys))
+}
+
 /** Returns the leader's last rollback in a namespace, if that is at most an hour old. */
 export const lastRollbackIn = ns => state.rollouts.rollbacks.findLast(({namespace}) => namespace === ns)
 
-export const namespacesOf = failure => concernedLayers(failure).map(({namespace}) => namespace)
+/** Returns where a failure is. That of an outage is the last layer, which is usually the service's own. */
+export function namespacesOf(failure) {
+  const layers = failure.outage ? failure.layers.slice(-1) : concernedLayers(failure)
+  return layers.map(({namespace}) => namespace)
+}
 
 /** Renders what the reader of a failure must know first. @param {Verdict} failure */
 export function failureConclusion(failure) {
-  const {state, command} = failure, where = namespacesOf(failure).join(', ')
+  const {state, command, outage} = failure, where = namespacesOf(failure).join(', ')
   const title = where ? `Rollout ${state} in ${where}.` : `Rollout to ${command} ${state}.`
-  return [h('b', title), ' ', conclusionOf(failure)]
+  return [h('b', outage ? `Outage in ${where}.` : title), ' ', conclusionOf(failure)]
 }
+
+/** @type {Map<string, {isLoaded?: boolean, change?: any}>} */
+const latestChanges = new Map() // by namespace
+on('reset', () => latestChanges.clear())
+on('changes', events => { for (const {namespace} of events.filter(changesSetting)) latestChanges.delete(namespace) })
+
+async function loadLatestChange(ns) {
+  const entry = {}
+  latestChanges.set(ns, entry)
+  try {
+    const response = await get('/audit/' + ns, {limit: 1000, 'omit-values': true}, quiet).catch(ifMissing(null))
+    const events = response?.body.items.filter(changesSetting) ?? []
+    Object.assign(entry, {isLoaded: true, change: events.length ? changeOf(events[0], events) : null})
+    emit('failures')
+  } catch (error) {
+    ignoreOutage(error)
+    latestChanges.delete(ns) // a later poll tries again
+  }
+}
+
+/** Renders the latest change in any readable layer of a group, unless its verdict lists that. @param {Verdict} group */
+function latestChangeLine({layers}) {
+  for (const {namespace} of layers) if (!latestChanges.has(namespace)) loadLatestChange(namespace)
+  const all = layers.map(layer => ({layer, ...latestChanges.get(layer.namespace)}))
+  if (!all.every(({isLoaded}) => isLoaded)) return null
+  const [latest] = all.filter(({change}) => change).sort((a, b) => b.change.revision - a.change.revision)
+  if (!latest) return null
+  const {layer, change} = latest, isListed = changesOf(layer).some(({revision}) => revision === change.revision)
+  return !isListed && h('p.latest', 'Latest change: revision ',
+    describeChange(layer.namespace, change, layers.length > 1), ' ', ago(change.timestamp), '.')
+}
+
+/** Renders the changes that may have to do with a failure. @param {Verdict} failure */
+export const suspectLines = failure => [changeLines(failure), failure.outage && latestChangeLine(failure)]
 
 /**
  * Builds the request that returns the keys of a failed change to their last good values. If they
@@ -110,13 +160,12 @@ export async function lastGoodRequest(layer) {
 /** Returns why a dry run of that request fails: '' if it succeeds, and null if it has no effect. */
 async function whyNotRestorable(layer) {
   try {
-    const request = await lastGoodRequest(layer)
-    const {body} = await send({...request, query: {...request.query, 'dry-run': true}}, quiet)
+    const {body} = await previewWrite(layer.namespace, await lastGoodRequest(layer), quiet)
     const skipped = findNote(body, 'plaintext-skipped')?.keys
     return skipped ? `${skipped.slice(0, 5).join(', ')} would revert to plaintext, so enter the old value as a secret`
       : body.items.length ? '' : body.notes?.[0] ?? null
   } catch (error) {
-    if (![404, 409, 410, 413, 422].includes(error.status)) throw error
+    if (![403, 404, 409, 410, 413, 422].includes(error.status)) throw error
     return error.detail
   }
 }
@@ -136,7 +185,7 @@ on('changes', events => {
  * Offers to restore a layer once a dry run has shown that this works. That reads the namespace, so
  * call it only for what the user has opened.
  */
-function restoreOffer(layer, namesNamespace) {
+export function restoreOffer(layer, namesNamespace) {
   const {namespace, goodAt} = layer, ref = `${namespace}@${goodAt}`
   if (!dryRuns.has(ref)) dryRuns.set(ref, {obstacle: null, isOutdated: true, at: 0})
   const dryRun = dryRuns.get(ref), {obstacle} = dryRun
@@ -154,10 +203,21 @@ function restoreOffer(layer, namesNamespace) {
     {kind: 'small', 'aria-label': full, title: `As of revision ${goodAt}`})
 }
 
-/** Renders the changes and the reason of a failure, and a row of its actions. @param {Verdict} failure */
-export function failureDetails(failure, ...actions) {
-  const blamed = mayBlameChange(failure) ? blamedLayers(failure) : []
-  const offers = blamed.filter(({namespace, goodAt}) => goodAt && canWrite(namespace))
-    .map(layer => restoreOffer(layer, blamed.length > 1))
-  return [changeLines(failure), reasonLines(failure), h('div.row', offers, actions)]
+function deliverOffer({namespace}, namesNamespace) {
+  const full = 'Deliver now: ' + namespace
+  return button(namesNamespace ? full : 'Deliver now', () => emit('deliver', namespace),
+    {kind: 'small', 'aria-label': full, title: 'Review the pending changes, and skip their rollout'})
+}
+
+/** Returns the layers of a failure that the user can try to restore. @param {Verdict} failure */
+export const restorableLayers = failure => !mayBlameChange(failure) ? []
+  : blamedLayers(failure).filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
+
+/** Renders a row with what the user can do about a failure, and more actions. @param {Verdict} failure */
+export function failureActions(failure, ...actions) {
+  const isHeldUp = failure.state !== 'failed' && needsAttention(failure)
+  const pending = isHeldUp ? failure.layers.filter(({changes}) => changes?.length) : []
+  return h('div.row',
+    pending.filter(({namespace}) => canWrite(namespace)).map(layer => deliverOffer(layer, pending.length > 1)),
+    restorableLayers(failure).map(layer => restoreOffer(layer, blamedLayers(failure).length > 1)), actions)
 }

@@ -1,3 +1,4 @@
+import {recipientsKey} from './services.js'
 import {h} from './dom.js'
 
 export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is slow to start
@@ -16,6 +17,12 @@ export function duration(ms) {
   if (seconds < 60) return Math.round(seconds) + ' s'
   if (minutes < 90) return Math.round(minutes) + ' min'
   return hours < 48 ? Math.round(hours) + ' h' : Math.round(hours / 24) + ' d'
+}
+
+/** Formats a number of seconds without rounding it, as in "1 h 30 min". */
+export function exactDuration(seconds) {
+  const parts = {d: seconds / 86400, h: seconds / 3600 % 24, min: seconds / 60 % 60, s: seconds % 60}
+  return Object.entries(parts).filter(([, n]) => n >= 1).map(([unit, n]) => `${Math.floor(n)} ${unit}`).join(' ')
 }
 
 export function byteSize(text) {
@@ -81,6 +88,13 @@ export const breakable = parts => parts.map(part =>
 export function keyName(key) {
   const split = key.lastIndexOf('/') + 1
   return [split > 0 && h('span.prefix', breakable([key.slice(0, split)])), breakable(markInvisible(key.slice(split)))]
+}
+
+/** Names the first keys of a change, and counts the others. */
+export function listKeys(all, limit = 5) {
+  const keys = [...new Set(all.length > 1 ? all.filter(key => key !== recipientsKey) : all)]
+  const rest = keys.length > limit ? ` and ${count(keys.length - limit, 'other key')}` : ''
+  return keys.slice(0, limit).join(', ') + rest
 }
 
 /** Turns the URLs in text into links. */

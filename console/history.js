@@ -2,7 +2,7 @@
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
-import {eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff} from './changes.js'
+import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff} from './changes.js'
 import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
 import {stateBadge} from './verdict.js'
@@ -10,7 +10,7 @@ import {loadNames, settingName} from './secrets.js'
 import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
 import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
 import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
-import {state, on, canRead, canWrite, href, viewHref, refOf} from './state.js'
+import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
 import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
   rollbackComment} from './services.js'
 import {ago, count, linkify, number} from './format.js'
@@ -149,7 +149,7 @@ async function foldReencryptions(changes, cache) {
       : cache[change.revision] ??= await loadEvents(change.namespace, change.revision)))
   const runs = []
   for (const [i, change] of changes.entries()) {
-    const run = runs.at(-1), isFoldable = events[i].every(onlyShares)
+    const run = runs.at(-1), isFoldable = events[i].every(onlyShares) && !change.approvedBy
     const continues = isFoldable && run?.isFoldable && run.changes[0].actor === change.actor &&
       run.changes[0].comment === change.comment
     if (!continues) runs.push({changes: [], events: [], isFoldable})
@@ -342,14 +342,14 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   const isRollback = comment.startsWith(rollbackComment) // to undo it would store the bad values again
   const isOverride = comment.endsWith(overrideComment)
   const why = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
-  const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canWrite(namespace) &&
+  const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canEdit(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
   link.toggleAttribute('data-row', !canUndo) // where the keyboard stops in this row
   return h('article.change', {id: 'change-' + revision},
     link,
     h('div.change-body',
-      h('p.change-summary', h('b', actor), isRollback && stateBadge('rolled-back'),
+      h('p.change-summary', h('b', actor), approverOf(change), isRollback && stateBadge('rolled-back'),
         isOverride && badge('Rollout skipped', 'warning'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),

@@ -1,13 +1,13 @@
 // The list of services.
 
 import {followLink} from './tables.js'
-import {pollFailures} from './failures.js'
+import {namespacesOf, pollFailures} from './failures.js'
 import {statusLink} from './status.js'
 import {watchSecrets, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
-import {state, on, isAdmin, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
+import {state, on, isAdmin, canEditSome, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -24,7 +24,7 @@ export async function homeView(route, signal) {
   fill(table.head, h('th', 'Service'), h('th.environments', 'Environments'))
   const header = pageHeader({
     title: 'Settings',
-    actions: isAdmin() && [
+    actions: canEditSome() && [
       linkButton('Import', viewHref('import', '')),
       button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'}),
     ],
@@ -38,7 +38,7 @@ export async function homeView(route, signal) {
   function draw() {
     const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)
     const isMatch = ({path, description}) => matches(`${path} ${description}`)
-    const services = all.filter(({members}) => members.some(isMatch))
+    const services = outagesFirst(all.filter(({members}) => members.some(isMatch)))
     const others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
     table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
     patch(total, `${count(all.length, 'service')} in ${count(all.flatMap(({members}) => members).length, 'namespace')}`)
@@ -51,6 +51,14 @@ export async function homeView(route, signal) {
   on('route', pollFailures, signal) // other pages poll only the instances that have failed
   draw()
   return {title: '', content: [header, body]}
+}
+
+/** Moves up the services that have an outage, and after them those that only share a layer with it. */
+function outagesFirst(services) {
+  const outages = state.failures.filter(({outage}) => outage)
+  const own = new Set(outages.flatMap(namespacesOf)), layers = new Set(outages.flatMap(({namespaces}) => namespaces))
+  const rank = ({members}) => Math.min(...members.map(({path}) => own.has(path) ? 0 : layers.has(path) ? 1 : 2))
+  return outages.length ? services.toSorted((a, b) => rank(a) - rank(b)) : services
 }
 
 const signatureOf = service => JSON.stringify([service, service.members.map(({path}) => statusLink(path)?.ariaLabel)])

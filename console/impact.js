@@ -1,12 +1,14 @@
-// The part of a review that describes what happens to running applications, and offers to roll the
-// change back or to skip its rollout.
+// The part of a review that describes what happens to running applications, and offers to skip the
+// rollout.
 
-import {pollFailures, failuresIn, failureConclusion, failureDetails} from './failures.js'
-import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, toneOf} from './verdict.js'
-import {loadInstances, describeImpact, isRolling, lacksRollback, layerOf, restarts} from './programs.js'
-import {quiet, send} from './api.js'
-import {callout, revisionLink} from './components.js'
-import {state} from './state.js'
+import {pollFailures, failuresIn, failureActions, failureConclusion, suspectLines} from './failures.js'
+import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
+  reasonLines} from './verdict.js'
+import {loadInstances, describeImpact, isRolling, layerOf, listNames, restarts} from './programs.js'
+import {isAwaited} from './rollout.js'
+import {quiet, send, findNote} from './api.js'
+import {callout, disclosure, revisionLink} from './components.js'
+import {state, canWrite} from './state.js'
 import {isSealed} from './services.js'
 import {count} from './format.js'
 import {h, patch, coalesce} from './dom.js'
@@ -14,86 +16,97 @@ import {h, patch, coalesce} from './dom.js'
 export const encryptsPlaintext = ({from, to}) =>
   from && to && !isSealed(from.value) && (to.isSummary || isSealed(to.value))
 
-const isInOutage = ({failing, size}) => failing === size
+const isInOutage = ({outage}) => !!outage
+const notRolledBack = subject =>
+  h('p.hint.warning', {id: 'forecast'}, `This change is not rolled back automatically if ${subject} fails.`)
 
 /**
- * Renders the groups that are failing, and what a dry run has said about a rollback by the leader. Of
- * the forecasts, it names only the exceptions. A skipped rollout has no rollback to describe.
+ * Says in one line whether the leader would roll a change back. The reasons are for Details. Without
+ * forecasts, the dry run has yet to tell.
+ * @returns {{line?: Element, reasons?: string[]}}
  */
-function describeGroups({groups, others}, forecasts, isSkipped) {
-  const nameOf = ({command, actor}) => groups.length > 1 ? `${command} (API key ${actor})` : command
-  const failing = groups.filter(({failing}) => failing)
-    .map(group => h('p.hint.error', describeFailing({...group, command: nameOf(group)})))
-  if (isSkipped) return failing
-
-  const down = groups.filter(isInOutage)
-  if (!down.length) {
-    return [failing, describeForecasts(forecasts, others.some(restarts) ? 'a -rolling instance' : 'it', nameOf)]
-  }
-  const rest = forecasts.filter(f => !down.some(({actor, idPrefix}) => actor === f.actor && idPrefix === f.idPrefix))
-  const isAllDown = down.length === groups.length && !others.some(restarts)
-  const pause = h('p.hint.warning', 'If they take this change and still fail, their rollout pauses',
-    isAllDown ? ', and it is not rolled back.' : '.')
-  return [failing, pause, describeForecasts(rest, 'another group', nameOf)]
+function describeForecast({groups, others}, forecasts) {
+  if (groups.length && !forecasts || !groups.length && !others.length) return {}
+  const down = groups.filter(isInOutage), isSame = a => b => a.actor === b.actor && a.idPrefix === b.idPrefix
+  const healthy = (forecasts ?? []).filter(forecast => !down.some(isSame(forecast)))
+  const kept = healthy.filter(({rollsBack}) => !rollsBack)
+  const alone = others.filter(report => isAwaited(report) && !isRolling(report))
+  const reasons = [
+    ...kept.map(group => `If ${groupName(group)} fails, the leader keeps the change, because ${group.reason}.`),
+    ...down.map(group => `${groupName(group)} is failing already, so its rollout pauses instead.`),
+    ...alone.length ? [`The leader does not roll back for instances without -rolling: ${listNames(alone)}.`] : [],
+  ]
+  if (kept.length === healthy.length) return {line: notRolledBack('it'), reasons}
+  const exceptions = new Set([...kept.map(({command}) => command), ...alone.map(({name}) => name.split('@')[0])])
+  if (exceptions.size) return {line: notRolledBack([...exceptions].join(' or ')), reasons}
+  const subject = down.length ? 'a healthy instance' : 'it'
+  return {line: h('p.hint', {id: 'forecast'}, `This change is rolled back automatically if ${subject} fails.`), reasons}
 }
 
-/** subject is whose failure causes a rollback. */
-function describeForecasts(forecasts, subject, nameOf) {
-  if (!forecasts.length) return null
-  const unprotected = forecasts.filter(({rollsBack}) => !rollsBack)
-  if (!unprotected.length) return h('p.hint', `This change is rolled back automatically if ${subject} fails.`)
-  const cases = [...Map.groupBy(unprotected, ({reason}) => reason)]
-    .map(([reason, same]) => `if ${[...new Set(same.map(nameOf))].join(' or ')} fails, because ${reason}`)
-  return h('p.hint.warning', `The leader will not roll this change back ${cases.join('; or ')}.`)
-}
+/** Like describeForecast, for a change that skips its rollout. @returns {ReturnType<typeof describeForecast>} */
+const describeSkipped = ({mayRollBack = false}) => ({
+  line: mayRollBack ? h('p.hint.warning', {id: 'forecast'}, 'This change can still be rolled back automatically.')
+    : notRolledBack('it'),
+})
 
 /** Links to the last revision of a layer that every group has passed, unless that is the latest. */
 function restoreAdvice(ns, groups) {
   const behind = groups.map(group => layerOf(group, ns)).filter(({changes, goodAt}) => changes?.length && goodAt)
   const revision = Math.min(...behind.map(({goodAt}) => goodAt))
-  return behind.length > 0 && h('p', 'First open ', revisionLink(ns, revision), ', select ', h('b', 'Restore all'),
-    ', and skip that rollout too.')
+  return behind.length > 0 && canWrite(ns) && h('p', 'To drop earlier changes that are in the way, open ',
+    revisionLink(ns, revision), ', select ', h('b', 'Restore all'), ', and skip that rollout too.')
 }
 
 const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
+const describeFailure = failure => callout(failureTone(failure), h('p', failureConclusion(failure)),
+  suspectLines(failure), failureActions(failure),
+  disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`, reasonLines(failure)))
+
 /**
  * Asks the leader what it would do with a write. If the rollout is skipped, that includes why it would
  * refuse, or which groups it would not reach. It throws if there is no answer.
- * @returns {Promise<{forecasts?: any[], unreached?: string[], refusal?: string}>}
+ * @returns {Promise<{forecasts?: any[], unreached?: string[], mayRollBack?: boolean, refusal?: string}>}
  */
 async function previewRollout(request, isSkipped) {
   const dryRun = async now => (await send({...request, query: {...request.query, now, 'dry-run': true}}, quiet)).body
   try {
     const [usual, skipping] = await Promise.all([dryRun(false), isSkipped && dryRun(true)])
-    return {forecasts: usual.rollouts, unreached: skipping.notes?.filter(note => !usual.notes?.includes(note))}
+    return {
+      forecasts: usual.rollouts, unreached: skipping.notes?.filter(note => !usual.notes?.includes(note)),
+      mayRollBack: !!findNote(skipping, 'may-roll-back'),
+    }
   } catch (error) {
     if (error.status === 0 || error.status === 429 || error.status >= 500) throw error
     return isSkipped && error.status === 409 ? {refusal: error.detail} : {} // Save reports the others
   }
 }
 
-/** Creates the offer to skip the rollout. */
-function skipOffer(ns, checked, onchange) {
-  const box = h('input', {type: 'checkbox', checked, onchange})
+/** Creates the offer to skip the rollout. With isForced, it only describes the effect. */
+function skipOffer(ns, {checked, isForced, onchange}) {
+  const box = h('input', {type: 'checkbox', checked: checked || isForced, onchange})
   const effect = h('p.hint'), objections = h('div.stack', {role: 'status'})
-  const element = h('div', {id: 'skip', hidden: true}, h('label.inline', box, 'Skip the rollout'), effect, objections)
+  const element = h('div', {id: 'skip', hidden: true},
+    !isForced && h('label.inline', box, 'Skip the rollout'), effect, objections)
   return {
     element, box,
     draw({groups, others}, {unreached = [], refusal = ''}, isUnknown) {
       const size = groups.reduce((total, {size}) => total + size, others.filter(restarts).length)
       const subject = size > 0 ? `Up to ${count(size, 'instance')}` : 'Any instances'
+      const isUrgent = groups.some(isInOutage) && !box.checked
       element.hidden = !groups.length && !isUnknown && !box.checked
-      effect.classList.toggle('warning', box.checked)
-      patch(effect, `For an outage. ${subject} will then restart `,
-        size === 1 ? 'immediately' : 'together', ', and the change stays even if it fails.')
+      effect.classList.toggle('warning', box.checked || isUrgent)
+      const purpose = isUrgent ? 'Without this, the change may reach no failing instance. ' : 'For an outage. '
+      patch(effect, !isForced && purpose, `${subject} will then restart ${size === 1 ? 'immediately' : 'together'}.`)
 
       const hadObjections = objections.hasChildNodes()
       patch(objections, box.checked && [
-        unreached.map(note => callout('warning', note + '.')),
-        refusal && callout('danger', h('p', `Cannot skip the rollout: ${refusal}.`), restoreAdvice(ns, groups)),
+        unreached.length > 0 && callout('warning', h('p', 'Some instances will not get the change immediately.'),
+          disclosure('unreached', unreached.map(note => h('p', note + '.')))),
+        refusal && callout('danger', h('p', 'Cannot skip the rollout.'), restoreAdvice(ns, groups),
+          disclosure('refusal', h('p', refusal + '.'))),
       ])
       if (!hadObjections && objections.hasChildNodes()) element.scrollIntoView({block: 'nearest'})
     },
@@ -102,26 +115,27 @@ function skipOffer(ns, checked, onchange) {
 
 const describeUnknown = isUnlisted => h('p.hint.warning',
   'Cannot tell how this change will reach running instances. ',
-  isUnlisted && 'If you save now, this tab will not follow it or roll it back. ', 'Trying again…')
+  isUnlisted && 'If you save now, this tab will not follow it. ', 'Trying again…')
 
 /**
- * Creates the section. onSkip is called when isSkipped changes. Call refresh after each poll, while the
- * review is open. finish returns what trackRollout needs to know from before the save.
+ * Creates the section. Its parts go above the diff (failures), directly below it (urgent), and at the end
+ * (impact). onSkip is called when isSkipped changes. Call refresh after each poll while the review is
+ * open, and when isProposal changes. finish returns the instances from before the save.
  * @param {import('./review.js').Plan} plan
  */
-export function rolloutSection({ns, rows = [], request, isRecovery}, input, {onSkip, isSaving}) {
+export function rolloutSection({ns, rows = [], request, isRecovery, delivers}, input, {onSkip, isSaving, isProposal}) {
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
-  const guard = h('input', {
-    type: 'checkbox', checked: input.isGuarded ?? true, onchange() { input.isGuarded = guard.checked },
-  })
-  const offer = h('div', {hidden: true}, h('label.inline', guard, 'Roll back if it fails'),
-    h('p.hint', 'Keep this tab open until the rollout is complete.'))
-  const skip = skipOffer(ns, !!input.skipsRollout, () => {
-    draw()
-    askLeader()
-    onSkip()
+  const urgent = h('div'), last = h('div')
+  const skip = skipOffer(ns, {
+    checked: !!input.skipsRollout, isForced: !!delivers,
+    onchange() {
+      draw()
+      askLeader()
+      onSkip()
+    },
   })
   delete input.skipsRollout
+  const isSkipped = () => skip.box.checked && !isProposal() // its approver decides that
   const none = {items: [], groups: [], others: [], lockedOut: []}
   let before = none, isListUnknown = false
   let preview = {}, previewed = '', isPreviewUnknown = false
@@ -138,10 +152,11 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, {onS
 
   // A dry run can be large and counts as a read, so it is repeated only if its answer may differ.
   const askLeader = coalesce(async () => {
-    const isSkipped = skip.box.checked, isNeeded = isSkipped || before.groups.length > 0 && !isRecovery
-    const subject = JSON.stringify([isSkipped, before.groups.map(({idPrefix, layers}) => [idPrefix, layers])])
+    const now = isSkipped(), isNeeded = now || before.groups.length > 0 && !isRecovery
+    const subject = JSON.stringify([now, before.groups.map(({idPrefix, layers}) => [idPrefix, layers])])
     if (isSaving() || subject === previewed) return
-    const answer = isNeeded ? await previewRollout(request, isSkipped).catch(() => null) : {}
+    const planned = {...request, query: {...request.query, propose: isProposal()}}
+    const answer = isNeeded ? await previewRollout(planned, now).catch(() => null) : {}
     if (isSaving()) return
     preview = answer ?? {}
     previewed = answer ? subject : ''
@@ -149,39 +164,46 @@ export function rolloutSection({ns, rows = [], request, isRecovery}, input, {onS
     draw()
   })
 
-  function draw() {
-    const standing = rows.length ? failuresIn(ns) : []
-    const isOpen = group => group.state === 'in-progress' && group.layers.some(layer => changesOf(layer).length)
-    patch(failures, !isRecovery && [
-      standing.map(failure =>
-        callout(toneOf(failure.state), h('p', failureConclusion(failure)), failureDetails(failure))),
-      before.groups.filter(isOpen).map(describeOpenRollout),
-    ])
-    const isUnknown = isListUnknown || isPreviewUnknown
-    const forecasts = isRecovery ? [] : preview.forecasts ?? []
+  function drawImpact(isUnknown) {
+    const {groups, lockedOut} = before
+    const forecasts = isRecovery ? [] : preview.forecasts // the leader rolls back no rollback
+    const forecast = isSkipped() ? describeSkipped(preview) : describeForecast(before, forecasts)
+    const reasons = [...forecast.reasons ?? [], ...lockedOut.map(group => `${groupName(group)} is locked out.`)]
     patch(impact, h('p.hint', describeImpact(before)),
-      isUnknown ? describeUnknown(before === none) : describeGroups(before, forecasts, skip.box.checked),
-      before.lockedOut.map(group => h('p.hint.warning', describeLockOut(group))))
+      !isUnknown && groups.filter(({failing}) => failing).map(group => h('p.hint.error', describeFailing(group))),
+      lockedOut.map(group => h('p.hint.warning', describeLockOut(group))),
+      isUnknown ? describeUnknown(before === none) : forecast.line,
+      reasons.length > 0 && disclosure('forecast', reasons.map(reason => h('p', reason))))
+  }
+
+  function draw() {
+    if (!rows.length) return
+    const standing = failuresIn(ns), isUnknown = isListUnknown || isPreviewUnknown
+    const isOpen = group => group.state === 'in-progress' && !isInOutage(group) &&
+      group.layers.some(layer => changesOf(layer).length)
+    patch(failures, !isRecovery && !delivers &&
+      [standing.map(describeFailure), before.groups.filter(isOpen).map(describeOpenRollout)])
+    drawImpact(isUnknown)
     skip.draw(before, preview, isUnknown)
-    // While a failure or an outage stands, another failure would say nothing about this change.
-    const groups = before.groups.filter(group => !isInOutage(group))
-    offer.hidden = standing.length > 0 || !!isRecovery || skip.box.checked || rows.some(encryptsPlaintext) ||
-      !lacksRollback({...before, groups}, ns)
+    skip.element.hidden ||= isProposal()
+
+    // It never moves back down, where the user would lose it.
+    const isUrgent = delivers || [...standing, ...before.groups].some(isInOutage)
+    const place = isUrgent || urgent.hasChildNodes() ? urgent : last
+    if (skip.element.parentNode !== place) place.append(skip.element)
+    place.hidden = skip.element.hidden
   }
   const loaded = listInstances()
   draw()
   if (rows.length) pollFailures()
   return {
-    failures, impact: [impact, offer, skip.element],
+    failures, urgent, impact: [impact, last],
     refresh() {
       draw()
       const hasGroups = before.groups.length > 0 || state.rollouts.items.some(group => layerOf(group, ns))
       if (hasGroups || isListUnknown || isPreviewUnknown) listInstances() // the review tells only the health of groups
     },
-    get isSkipped() { return skip.box.checked },
-    async finish() {
-      await loaded
-      return {before, isGuarded: !offer.hidden && guard.checked}
-    },
+    get isSkipped() { return isSkipped() },
+    finish: () => loaded.then(() => before),
   }
 }

@@ -4,7 +4,7 @@ import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
 import {secretSummary, secretVariables, lacksRecipients, noRecipientsHelp, notesOf} from './secrets.js'
-import {quiet, configPath, send, problem, findNote} from './api.js'
+import {quiet, configPath, previewWrite, problem, findNote} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {looksLikePassword} from './password.js'
 import {state, on, drafts, setDraft, href, go} from './state.js'
@@ -204,8 +204,7 @@ export async function importView({ns}, signal) {
    */
   async function dryRun() {
     const to = target.value.trim(), mine = turn
-    const run = async ({query, ...rest}) =>
-      (await send({...rest, path: configPath(to), query: {...query, 'dry-run': true}}, quiet)).body
+    const run = async request => (await previewWrite(to, {...request, path: configPath(to)}, quiet)).body
     if (!knownSecrets.has(to)) knownSecrets.set(to, await secretVariables([to, ...siblingsOf(state.namespaces, to)]))
     const plain = await run(request([]))
     const candidates = await findCandidates(to, format.value, plain, () => run(request('all')), knownSecrets.get(to))
@@ -271,7 +270,7 @@ export async function importView({ns}, signal) {
     pageHeader({
       crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Import settings',
       badges: productionBadge(ns),
-      description: 'Paste or upload a file. You review the changes before they are saved as one revision.',
+      description: 'Paste or upload a file. You review the changes before they are applied as one revision.',
     }),
     h('form.card.form', {onsubmit},
       h('div.columns', field('Namespace', target, validateNamespace), field('File', file), field('Format', format),

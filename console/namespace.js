@@ -2,11 +2,13 @@
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader,
   compareHref, rollbackLine, statusLine} from './tables.js'
+import {openProposals} from './proposals.js'
+import {undeliveredKeys} from './failures.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
   pagedTable} from './components.js'
-import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, viewHref, refOf} from './state.js'
+import {state, on, canRead, canEdit, canEditSome, getDraft, listDrafts, href, viewHref, refOf} from './state.js'
 import {isSealed, affectsRecipients, sharingRuleOf, namesNamespace, recipientsKey} from './services.js'
 import {ago, breakable, count, isBooleanText, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -58,9 +60,9 @@ export async function namespaceView(route, signal) {
     history.replaceState(null, '', route.hash)
   }
 
-  const ref = refOf(route), isEditable = !when && canWrite(ns), isSelectable = !when && isAdmin()
+  const ref = refOf(route), isEditable = !when && canEdit(ns), isSelectable = !when && canEditSome()
   const selected = new Set()
-  let shownKeys = [], changedSince = new Set(), recipients = null
+  let shownKeys = [], changedSince = new Set(), undelivered = new Set(), recipients = null
   const filter = filterField('Filter by key or value', () => draw())
   const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span')
   const selection = h('div'), header = h('div'), banner = h('div'), sharingRules = h('section.stack', {id: 'rules'})
@@ -72,7 +74,7 @@ export async function namespaceView(route, signal) {
       const entry = list.entries.get(path), draft = isEditable && getDraft(ns, path)
       return JSON.stringify([
         path, label, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path),
-        changedSince.has(path), readersOf(entry),
+        changedSince.has(path), undelivered.has(path), readersOf(entry),
       ])
     },
     renderRow(row) {
@@ -114,6 +116,7 @@ export async function namespaceView(route, signal) {
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
         isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
         readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(),
+        undelivered.has(key) && badge('Not rolled out', 'warning'),
         changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }
@@ -193,14 +196,22 @@ export async function namespaceView(route, signal) {
   const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
   on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
   on('drafts', draw, signal)
+  if (!when) {
+    undelivered = undeliveredKeys(ns)
+    on('failures', () => {
+      const before = undelivered
+      undelivered = undeliveredKeys(ns)
+      if (String([...before]) !== String([...undelivered])) draw()
+    }, signal)
+  }
   drawHeader()
   draw()
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)
   return {
     title: ref, selection,
     content: [
-      header, banner, !when && [statusLine([{ns}], signal), rollbackLine(ns, signal)], timelineBox, sharingRules,
-      toolbar, table.element,
+      header, banner, !when && [statusLine([{ns}], signal), rollbackLine(ns, signal), openProposals([ns], signal)],
+      timelineBox, sharingRules, toolbar, table.element,
     ],
   }
 }
@@ -212,7 +223,7 @@ function pastBanner(route, changed) {
       h('b', when === '0' ? 'You are viewing a time before the first change. ' : `You are viewing revision ${when}. `),
       changed ? `${count(changed, 'setting differs', 'settings differ')} from now.` : 'Nothing differs from now.'),
     changed > 0 && [
-      linkButton('Compare', compareHref(route)), canWrite(ns) && button('Restore all…', () => restore(refOf(route))),
+      linkButton('Compare', compareHref(route)), canEdit(ns) && button('Restore all…', () => restore(refOf(route))),
     ],
     linkButton('Back to now', href(ns), {kind: 'primary'}))
 }

@@ -1,6 +1,5 @@
 // The instances that use a namespace, and how a change will affect them.
 
-import {isAwaited} from './rollout.js'
 import {quiet, send, ifMissing} from './api.js'
 import {state} from './state.js'
 
@@ -37,10 +36,10 @@ export const outside = (groups, reports) => reports.filter(report => !groups.som
 export async function loadInstances(ns, revision) {
   const isInUse = state.instances.has(ns) || state.rollouts.items.some(group => layerOf(group, ns)) // even if deleted
   if (!state.namespaces.has(ns) && !isInUse) return {items: [], groups: [], others: [], lockedOut: []}
-  const [list, {items: groups, lockedOut, known, replacedIn}] =
+  const [list, {items: groups, lockedOut, rollbacks, known, replacedIn}] =
     await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])
   const items = outside(lockedOut, list.items)
-  return {...list, items, groups, lockedOut, known, replacedIn, others: outside(groups, items)}
+  return {...list, items, groups, lockedOut, rollbacks, known, replacedIn, others: outside(groups, items)}
 }
 
 export const restarts = ({state}) => state !== 'next-start' // jobs and shells do not
@@ -68,7 +67,3 @@ export function describeImpact({items, unreadNodes = null}) {
     unreadNodes && `Instances connected to ${unreadNodes.join(', ')} could not be listed.`,
   ].filter(Boolean).join(' ')
 }
-
-/** Reports whether some instances take part in a rollout, but cannot have it rolled back. */
-export const lacksRollback = ({groups, others}, ns) =>
-  others.some(isAwaited) || groups.some(group => !layerOf(group, ns).rollsBack)

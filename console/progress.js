@@ -1,22 +1,22 @@
-// Follows the rollout of a change that this tab saved, and rolls it back if the user asked for that.
+// Follows the rollout of a change that this tab saved, and tells its author if it fails.
 
-import {pollFailures, failuresIn} from './failures.js'
+import {pollFailures, failuresIn, restorableLayers, restoreOffer} from './failures.js'
+import {plainReason} from './verdict.js'
 import {loadInstances, listNames, layerOf, isMemberOf, isRolling, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
-import {quiet, configPath, send} from './api.js'
-import {changeLink, toast, lastingToast, toastDuration} from './components.js'
-import {state, on} from './state.js'
-import {rollbackComment} from './services.js'
+import {isConfigEvent} from './store.js'
+import {button, changeLink, toast, lastingToast, toastDuration} from './components.js'
+import {on, emit, canEdit} from './state.js'
 import {count} from './format.js'
-import {$, fill, sleep} from './dom.js'
+import {$, h, fill, patch, sleep} from './dom.js'
 
 /**
  * @typedef {object} SavedChange
  * @property {string} ns
  * @property {number} revision
- * @property {{key: string, from: ?{revision?: number}}[]} rows
- * @property {any} before  the result of loadInstances before the save
- * @property {boolean} isGuarded  whether to roll it back if it fails
+ * @property {string[]} keys
+ * @property {any} before   the result of loadInstances before the save
+ * @property {any} summary  starts each message about its progress
  */
 
 // An instance disappears briefly when it fails over to another node or its process manager
@@ -35,7 +35,7 @@ function describeReports(failed, gone) {
 
 /**
  * Combines the leader's verdicts with the reports of other instances. A failure in the result has
- * goodAt, the revision of the last good settings, only if the change deserves a rollback.
+ * goodAt, the revision of the last good settings, only if those are known and precede the change.
  * @param {SavedChange} change
  */
 function assess({ns, revision, before}, now) {
@@ -81,17 +81,15 @@ function assess({ns, revision, before}, now) {
   if (group) {
     const {goodAt, rolledBackIn} = layerOf(group, ns)
     failure = {
-      reason: `reported by API key ${group.actor}: ${group.delivery?.reason || group.lastFailure || group.reason}`,
+      reason: group.delivery?.reason || group.lastFailure || group.reason,
       rolledBackIn: rolledBackIn > revision && rolledBackIn,
-      goodAt: goodAt < revision && goodAt, // or someone has fixed it already
+      goodAt: goodAt < revision && goodAt,
     }
   } else if (others.failed.length || others.isHarmful) {
-    // Any reader can send a report, and the text may become a comment, so it starts with the API keys.
     const culprits = others.failed.length ? others.failed : others.gone
-    const actors = [...new Set(culprits.map(({actor}) => actor))].sort().join(', ')
     failure = {
-      reason: `reported by API key ${actors}: ${describeReports(others.failed, others.gone)}`,
-      goodAt: others.isHarmful && Math.min(...culprits.map(item => item.revision || revision - 1), revision - 1),
+      reason: describeReports(others.failed, others.gone),
+      goodAt: Math.min(...culprits.map(item => item.revision ?? 0), revision - 1),
       mayRecover: !others.failed.length,
     }
   }
@@ -99,63 +97,43 @@ function assess({ns, revision, before}, now) {
 }
 
 /**
- * Gives the keys of a change their last good values, unless they have been modified since. It
- * returns the response.
+ * Renders the way back from a change that has failed. Of several changes, the first that failed is
+ * restored, as in the notice.
  * @param {SavedChange} change
  */
-async function rollBack({ns, revision, rows}, {reason, goodAt}) {
-  const put = (query, headers) => send({method: 'PUT', path: configPath(ns), query, headers}, quiet)
-  const comment = (rollbackComment + reason).slice(0, 500)
-  if (rows.every(({from}) => !(from?.revision > goodAt))) return (await put({undo: revision, comment})).body
-
-  // The change replaced values that had not passed either, so an undo would restore those.
-  const from = `${ns}@${goodAt}`, written = new Set(rows.map(({key}) => key))
-  for (let attempt = 1; ; attempt++) {
-    const {body, headers} = await put({from, 'dry-run': true})
-    const key = body.items.filter(row => written.has(row.key) && (row.from?.revision ?? revision) === revision)
-      .map(row => row.key)
-    if (!key.length) return body
-    try {
-      return (await put({from, key, comment}, {'If-Match': headers.get('ETag')})).body
-    } catch (error) {
-      if (error.status !== 412 || attempt === 5) throw error
-    }
-  }
-}
-
-const rolledBack = (ns, revision) => ['It was rolled back in ', changeLink(ns, revision), '.']
-
-/** Rolls a failed change back, and describes what became of it. @param {SavedChange} change */
-async function settle(change, failure) {
-  try {
-    const {revision, changed, left = [], notes = []} = await rollBack(change, failure)
-    const skipped = left.length > 0 && ` Modified since, and left alone: ${left.join(', ')}.`
-    return changed && revision ? [rolledBack(change.ns, revision), skipped]
-      : `Nothing was rolled back: ${notes.join('; ') || 'its settings have been modified since'}.`
-  } catch ({detail}) {
-    return `It could not be rolled back: ${detail}.`
-  }
+function recoveryOffer({ns, revision, keys}, goodAt) {
+  if (!canEdit(ns)) return null
+  const blamed = failuresIn(ns).flatMap(restorableLayers).find(({namespace}) => namespace === ns)
+  const layer = blamed ?? (goodAt && {namespace: ns, goodAt, failed: [{revision, keys}]})
+  return layer ? restoreOffer(layer, false) : button('Undo', () => emit('undo', {namespace: ns, revision}),
+    {kind: 'small', icon: 'undo', 'aria-label': `Undo failed revision ${revision}`})
 }
 
 /**
- * Tells the author that a change has failed, unless the page says so. outcome is what this tab has
- * done about it, if anything.
+ * Tells the author that a change has failed. If it is still stored, the message lasts only until one of
+ * its keys changes again.
+ * @param {SavedChange} change
  */
-async function announce({ns, revision}, {reason, rolledBackIn}, outcome) {
-  await pollFailures()
-  const subject = ['Revision ', changeLink(ns, revision), ` of ${ns} failed`]
+async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
+  const {ns, revision, keys} = change
+  const failed = ['Revision ', changeLink(ns, revision), ` of ${ns} failed`], why = `${plainReason(reason)}.`
   if (rolledBackIn) {
-    const element = lastingToast(subject, '. ', rolledBack(ns, rolledBackIn)), shown = new AbortController()
-    const yieldToPage = () => setTimeout(() => { // once the side panel has opened or closed
-      if (state.route.ns !== ns || !$('rollback')?.checkVisibility({visibilityProperty: true})) return
-      element.remove()
-      shown.abort()
-    })
-    on('route', yieldToPage, shown.signal)
-    yieldToPage()
-  } else if (outcome || !failuresIn(ns).length) {
-    lastingToast(subject, `, ${reason}. `, outcome || 'It was not rolled back.')
+    pollFailures()
+    const outcome = [', and was rolled back in ', changeLink(ns, rolledBackIn), '.']
+    return lastingToast(h('p', h('b', failed, outcome), ' ', why))
   }
+  if (replacedIn) {
+    return lastingToast(h('p', h('b', failed, '.'), ` ${why} Revision ${replacedIn} has changed its settings again.`))
+  }
+  const offer = h('div.row'), shown = new AbortController()
+  const element = lastingToast(h('p', h('b', failed, ', and was not rolled back.'), ' ', why), offer)
+  const draw = () => element.isConnected ? patch(offer, recoveryOffer(change, goodAt)) : shown.abort()
+  const written = new Set(keys)
+  const replaces = event =>
+    event.namespace === ns && event.revision > revision && isConfigEvent(event) && written.has(event.key)
+  on('changes', events => events.some(replaces) && element.remove(), shown.signal)
+  on('failures', draw, shown.signal)
+  await pollFailures()
 }
 
 let newest // the revision whose progress the toast shows
@@ -166,19 +144,14 @@ let newest // the revision whose progress the toast shows
  * @param {SavedChange} change
  */
 export async function trackRollout(change) {
-  const {ns, revision, before} = change
+  const {ns, revision, before, summary} = change
   newest = revision
   if (!before.groups.length && !before.others.some(isAwaited)) return
   let reported, wasGone = 0, graceStart = Date.now(), finishedAt = 0
   const report = text => {
-    if (newest === revision && text !== reported) toast('Saved as ', changeLink(ns, revision), '. ', text)
+    if (newest === revision && text !== reported) toast(summary, '. ', text)
     reported = text
   }
-  const stopGuarding = () => {
-    if (change.isGuarded) state.guardedChanges--
-    change.isGuarded = false
-  }
-  if (change.isGuarded) state.guardedChanges++
 
   // After the rollout, the watch continues for as long as the toast claims success.
   const start = Date.now(), isOver = () => Date.now() > (finishedAt ? finishedAt + toastDuration : start + maxWatch)
@@ -193,19 +166,11 @@ export async function trackRollout(change) {
     wasGone = gone.length
     const mayReturn = gone.length > 0 && Date.now() - graceStart < gracePeriod
     if (failure && !(failure.mayRecover && (mayReturn || isInProgress))) {
-      const outcome = !failure.rolledBackIn && change.isGuarded && failure.goodAt && await settle(change, failure)
-      stopGuarding()
       if (newest === revision) fill($('toast'))
-      return announce(change, failure, outcome)
+      return announce(change, failure, now.replacedIn)
     }
     report(gone.length && !mayReturn ? `${progress}. Gone: ${listNames(gone)}` : progress)
     if (isInProgress || mayReturn) continue
     finishedAt ||= Date.now()
-    stopGuarding()
   }
-  if (change.isGuarded) {
-    lastingToast('Revision ', changeLink(ns, revision), ` of ${ns} is still rolling out after an hour. `,
-      'This tab will no longer roll it back.')
-  }
-  stopGuarding()
 }

@@ -5,6 +5,7 @@ import {valuePreview} from './tables.js'
 import {textControl, isPlainEnter} from './editor.js'
 import {reviewDrafts, showRejection, suggestComment} from './drafts.js'
 import {failuresIn} from './failures.js'
+import {isStopped} from './verdict.js'
 import {describeSecret, secretVariables, copyCommand} from './secrets.js'
 import {typeError} from './rules.js'
 import {getEntries} from './api.js'
@@ -147,7 +148,7 @@ export async function promote(from, to, keys, onDrafted) {
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const notes = [
-    failuresIn(from).length > 0 &&
+    failuresIn(from).some(isStopped) &&
       callout('danger', 'A rollout failed in ', mono(from), ', possibly because of these values.'),
     keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
       keys.filter(key => getDraft(from, key))),
@@ -180,7 +181,7 @@ export async function promote(from, to, keys, onDrafted) {
   const form = openDialog({
     title, ns: to, isWide: true,
     body: [
-      h('p.muted', 'Adjust each value for ', mono(to), '. You review them before they are saved as one revision.'),
+      h('p.muted', 'Adjust each value for ', mono(to), '. You review them before they are applied as one revision.'),
       notes, fields,
       secrets.length > 0 && !isProduction(from) && [ // a production secret should stay there
         h('p.hint', 'The web UI cannot read secrets. To use the same values instead, run this command.'),

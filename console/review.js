@@ -5,14 +5,14 @@ import {trackRollout} from './progress.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, settingName, lastRuleHelp} from './secrets.js'
 import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
-import {quiet, configPath, send, get, findNote, ifMissing, showRequest} from './api.js'
+import {quiet, configPath, send, previewWrite, get, findNote, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
 import {button, callout, field, changeLink, openDialog, closeDialog, cancelButton, submitButton,
   toast, lastingToast} from './components.js'
-import {state, on, watchUser} from './state.js'
+import {state, on, canPropose, canWrite, watchUser, proposalHref, go} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
 import {ago, count, mono} from './format.js'
-import {$, h, fill, sleep} from './dom.js'
+import {$, h, fill, patch, isTouch, sleep} from './dom.js'
 
 /**
  * @typedef {{value: string, type: string, revision?: number, isSummary?: boolean}} Side
@@ -23,20 +23,24 @@ import {$, h, fill, sleep} from './dom.js'
  * @property {string} [ns]
  * @property {import('./api.js').Request} request  what Save sends
  * @property {Row[]} [rows]
+ * @property {any} [changes]           replaces the diff of the rows
  * @property {any} [notes]             content above the diff
  * @property {any} [refusal]           explains why the change cannot be saved here
  * @property {string} [verb]           the label of the Save button
- * @property {string} [confirmation]   what the toast says, unless the write has a revision in ns
+ * @property {string} [confirmation]   what the toast says instead of the revision
  * @property {boolean} [isDestructive]
  * @property {boolean} [isWide]        by default, if there are rows
  * @property {boolean} [isPermanent]   whether the change cannot revert automatically
  * @property {boolean} [isRecovery]    whether it restores the last good settings
- * @property {{comment?: string, duration?: string, isGuarded?: boolean, skipsRollout?: boolean}} [input]
+ * @property {boolean} [isDirect]      whether an admin cannot choose to propose it
+ * @property {boolean} [isApproval]    whether it applies a proposal
+ * @property {number} [delivers]       the revision of ns, if the write only skips the rollout of stored values
+ * @property {{comment?: string, duration?: string, isProposal?: boolean, skipsRollout?: boolean}} [input]
  *   the form's content, kept current; skipsRollout is kept only for the review that follows a conflict
  * @property {string} [idPrefix]       of the correlation ID
  * @property {Function} [onBack]      returns to the form that the review replaced
- * @property {Function} [onCommit]     called as soon as the write is known to have succeeded
- * @property {Function} [onSaved]      called with the response and the request once the views are current
+ * @property {Function} [onCommit]     called as soon as the write is known to be saved or proposed
+ * @property {Function} [onSaved]      called with the response and the request once the views show a save
  * @property {Function} [onConflict]   called after a 412
  */
 
@@ -63,29 +67,52 @@ let updateSave = () => {}, refreshRollout = () => {}
 on('status', () => updateSave())
 on('failures', () => refreshRollout())
 
+/** Creates the checkbox with which an admin proposes a change, or returns null. @param {Plan} plan */
+function proposeChoice({ns, rows = [], isDirect, isApproval}, input, onChange) {
+  if (!rows.length || isDirect || isApproval || !canWrite(ns) || !canPropose(ns)) return null
+  const onchange = ({target}) => {
+    input.isProposal = target.checked
+    onChange()
+  }
+  return h('label.inline', h('input', {type: 'checkbox', checked: input.isProposal, onchange}),
+    'Ask a second person to approve it')
+}
+
 /** Shows a diff, asks for a comment and sends the request. @param {Plan} plan */
 export function review(plan) {
   const {ns = '', rows = [], input = {}, verb = 'Save'} = plan
+  const isProposal = () => rows.length > 0 && !plan.isApproval && (!canWrite(ns) || !!input.isProposal)
   const request = () => ({
     ...plan.request,
-    query: {...plan.request.query, comment: comment.value, revert: duration.revert, now: rollout.isSkipped},
+    query: {
+      ...plan.request.query, comment: comment.value, revert: duration.revert, now: rollout.isSkipped,
+      propose: isProposal(),
+    },
   })
   const remember = () => {
     Object.assign(input, {comment: comment.value, duration: duration.text})
     showRequest(request())
   }
   const comment = h('input', {
-    value: input.comment, placeholder: 'Why? Shown in the history', maxlength: 500, 'data-autofocus': true,
+    value: input.comment, placeholder: 'Why? Shown in the history', maxlength: 500, 'data-autofocus': !isTouch(),
     oninput: remember,
   })
-  const duration = durationPicker(input.duration, remember)
-  const save = submitButton(isProduction(ns) ? `${verb} in production` : verb,
-    {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
+  const duration = durationPicker(input.duration, remember, isProposal)
+  const save = submitButton('', {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
+  const notSaved = h('p.hint')
   let isSaving = false
-  const rollout = rolloutSection(plan, input, {onSkip: remember, isSaving: () => isSaving})
+  const rollout = rolloutSection(plan, input, {onSkip: remember, isSaving: () => isSaving, isProposal})
+  const choice = proposeChoice(plan, input, () => {
+    update()
+    duration.update()
+    rollout.refresh()
+    remember()
+  })
 
-  const exposed = rows.find(exposesSecret)
+  const exposed = !plan.changes && !plan.delivers && rows.find(exposesSecret)
   const update = () => {
+    patch(save, isProposal() ? 'Propose' : isProduction(ns) ? `${verb} in production` : verb)
+    patch(notSaved, isProposal() && 'Nothing changes until someone else approves it.')
     save.disabled = isSaving || !!exposed || !!plan.refusal || state.health.status === 'not-ready'
   }
   updateSave = update
@@ -105,11 +132,14 @@ export function review(plan) {
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
       rows.some(encryptsPlaintext) &&
         callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
-      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
-        diffRows(ns, rows.toSorted(recipientsLast))),
+      plan.changes ?? (rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
+        diffRows(ns, rows.toSorted(recipientsLast)))),
+      rollout.urgent,
       field('Comment', comment),
       rows.length > 0 && !plan.isPermanent && duration.element,
       rollout.impact,
+      choice,
+      notSaved,
     ],
   })
   form.onkeydown = event => { // holding down the key that opened the review must not confirm it
@@ -132,7 +162,7 @@ export function review(plan) {
     report('')
     let result
     try {
-      result = await commit(ns, sent, plan.idPrefix, report)
+      result = await commit(plan, sent, report)
     } catch (error) {
       isSaving = false
       update()
@@ -143,29 +173,51 @@ export function review(plan) {
       return report(error.detail + (error.outcome === 'unknown' ? '' : '. Nothing was changed.'))
     }
 
-    const {revision, body} = result
     plan.onCommit?.()
-    await catchUp(revision ?? 0)
-    if (isOpen()) closeDialog()
-    toast(revision && ns ? ['Saved as ', changeLink(ns, revision)] : plan.confirmation ?? 'Saved')
-    if (sent.query.now && !body?.now) {
-      lastingToast('The change is saved, but may not have skipped its rollout. Check Applications.')
-    }
-    if (revision && ns) rollout.finish().then(known => trackRollout({ns, revision, rows, ...known}))
-    await plan.onSaved?.(body, sent)
+    await catchUp(result.revision ?? 0)
+    const wasOpen = isOpen()
+    if (wasOpen) closeDialog()
+    if (sent.query.propose) return showProposed(result, wasOpen)
+    showSaved(plan, sent, result, rollout.finish())
+    await plan.onSaved?.(result.body, sent)
   }
+}
+
+/** Leads to a new proposal, whose page has the link for its approver. Its ID is its revision. */
+function showProposed({revision, body}, isWaiting) {
+  const id = body ? body.proposal : revision
+  if (!id) return toast('Nothing was proposed, because the settings already have these values')
+  fill($('toast')) // it may be about an earlier save
+  if (isWaiting) return go(proposalHref(id))
+  lastingToast(h('a', {href: proposalHref(id)}, 'Proposal ' + id), ' awaits approval. Nothing has changed yet.')
+}
+
+/** Confirms a write, and follows its rollout. instances is a promise of those from before it. @param {Plan} plan */
+async function showSaved({ns, rows = [], confirmation, delivers}, sent, {revision, body}, instances) {
+  const isChange = revision && ns && !confirmation
+  const summary = !isChange ? confirmation ?? 'Saved'
+    : delivers ? ['Delivering ', changeLink(ns, delivers)] : ['Saved as ', changeLink(ns, revision)]
+  toast(summary)
+  if (sent.query.now && !body?.now) {
+    lastingToast('The change is saved, but may not have skipped its rollout. Check Applications.')
+  }
+  if (!isChange) return
+  const keys = rows.map(({key}) => key)
+  trackRollout({ns, revision: delivers ?? revision, keys, summary, before: await instances})
 }
 
 /**
  * Sends a write, and returns {revision, body}. If the response is lost, the audit log determines
  * the outcome, and there is no body.
+ * @param {Plan} plan
  */
-async function commit(ns, request, idPrefix = 'console-', report) {
+async function commit({ns = '', idPrefix = 'console-', delivers}, request, report) {
   const id = idPrefix + [...crypto.getRandomValues(new Uint32Array(4))].map(n => n.toString(36)).join('')
   const findRevision = async () => {
     const query = {consistent: true, correlationId: id}
     const response = await send({path: '/audit' + (ns && '/' + ns), query}, quiet).catch(ifMissing(null))
-    return response?.body.items[0]?.revision ?? null
+    const events = response?.body.items ?? []
+    return (events.find(isConfigEvent) ?? events[0])?.revision ?? null // an approval also closes its proposal
   }
 
   let failure
@@ -179,6 +231,10 @@ async function commit(ns, request, idPrefix = 'console-', report) {
     const revision = [404, 409, 412].includes(failure.status) && await findRevision().catch(() => null)
     if (revision) return {revision} // a proxy sent the request twice
     throw failure
+  }
+
+  if (delivers) { // it changes no setting, so the audit log of ns has no trace of it
+    throw Object.assign(failure, {detail: `${failure.detail}. The changes may be delivered. It is safe to try again.`})
   }
 
   // The audit log is conclusive once the request's deadline has passed.
@@ -235,7 +291,7 @@ export async function reviewBatch(ns, plan, previous = null) {
 async function previewBatch(ns, planned) {
   const request = {path: configPath(ns), ...planned, query: {...planned.query}}, {query} = request
   if (query.from) query.from = await pinRevision(query.from)
-  const {body, headers} = await send({...request, query: {...query, 'dry-run': true}})
+  const {body, headers} = await previewWrite(ns, request)
   const etag = headers.get('ETag') // of the state being reviewed
   request.headers = etag ? {'If-Match': etag} : {'If-None-Match': '*'}
 

@@ -1,7 +1,7 @@
 import {button, linkButton, emptyState, closeDialog} from './components.js'
 import {state, emit, decode, href, viewHref, refOf} from './state.js'
 import {isProduction, isValidNamespace} from './services.js'
-import {$, h, fill} from './dom.js'
+import {$, h, fill, isTouch} from './dom.js'
 
 /**
  * A view loads its data and returns its content. signal aborts when the user leaves it.
@@ -39,6 +39,7 @@ function parse(hash) {
     case 'choose': return route('namespace', args[0])
     case 'history': case 'import': case 'applications': case 'sharing': return route(view, args[0])
     case 'compare': return {...route(view, args[1] ?? args[0], [], args), when: ''}
+    case 'proposals': return route(args[0] ? 'proposal' : view, '', [], args)
     case 'search': case 'cluster': case 'access': case 'secrets': case 'variables': return route(view, '', [], args)
     default: return route('home')
   }
@@ -103,8 +104,7 @@ async function openPanel(route) {
   $('panel').hidden = false
   $('panel').scrollTop = 0
   setBusy($('panel'), false)
-  const isTouch = matchMedia('(pointer: coarse)').matches // where focus would open the keyboard
-  focus(!isTouch && $('panel').querySelector('[data-autofocus]') || $('panel'))
+  focus(!isTouch() && $('panel').querySelector('[data-autofocus]') || $('panel'))
 }
 
 const focus = element => element.focus({preventScroll: true})

@@ -1,10 +1,11 @@
 // The matrix of a service: one row per key, one column per environment.
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs, statusLine} from './tables.js'
+import {openProposals} from './proposals.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
-import {state, on, emit, canWrite, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
+import {state, on, emit, canEdit, whyNotEditable, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
 import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey} from './services.js'
 import {count, keyName, mono, number, typeName} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -45,7 +46,7 @@ export async function serviceView({args: [service]}, signal) {
   const columns = await Promise.all(members.map(async ({path: ns, environment}) =>
     ({ns, environment, list: await EntryList.open(ns, signal, () => draw())})))
 
-  const targets = columns.filter(({ns}) => canWrite(ns)), canPromote = targets.length > 0 && columns.length > 1
+  const targets = columns.filter(({ns}) => canEdit(ns)), canPromote = targets.length > 0 && columns.length > 1
   const hrefOf = (ns, key) =>
     columns.some(column => column.ns === ns) ? viewHref('service', service, ns, encodeKey(key)) : href(ns, key)
   const selected = new Set()
@@ -55,7 +56,7 @@ export async function serviceView({args: [service]}, signal) {
   const modes = h('div.segmented', {role: 'group', 'aria-label': 'Show'})
   const selectAll = checkbox('Select all', false, ({target}) => select(shownRows.map(({key}) => key), target.checked))
   const promotion = promotionBar(columns, selected, () => select([...selected], false))
-  const draftOf = (ns, key) => canWrite(ns) && getDraft(ns, key)
+  const draftOf = (ns, key) => canEdit(ns) && getDraft(ns, key)
   const table = pagedTable({
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
     signatureOf: ({key, entries, isMissing}) => JSON.stringify([
@@ -92,7 +93,7 @@ export async function serviceView({args: [service]}, signal) {
 
   draw = () => {
     const keys = new Set(
-      columns.flatMap(({ns, list}) => [...list.keys, ...canWrite(ns) ? listDrafts(ns).map(({key}) => key) : []]))
+      columns.flatMap(({ns, list}) => [...list.keys, ...canEdit(ns) ? listDrafts(ns).map(({key}) => key) : []]))
     keys.delete(recipientsKey)
     for (const key of selected) if (!keys.has(key)) selected.delete(key)
     const matches = matcher(filter), isComplete = columns.every(({list}) => list.isComplete)
@@ -139,19 +140,22 @@ export async function serviceView({args: [service]}, signal) {
   const hint = canPromote && h('span.muted.wide-only', 'Click a value to edit it. Select rows to promote them.')
   const toolbar = h('div.toolbar', filter, modes, h('span.grow'), hint)
   const status = statusLine(columns, signal)
-  return {title: service, content: [header, notice, status, toolbar, table.element], selection: promotion.element}
+  const proposals = openProposals(columns.map(({ns}) => ns), signal)
+  const content = [header, notice, status, proposals, toolbar, table.element]
+  return {title: service, content, selection: promotion.element}
 }
 
 /** Creates the bar that promotes the selected keys from one environment to another. */
 function promotionBar(columns, selected, clear) {
   let isChosen = false // once the user picks a direction, it is no longer suggested
-  const picker = (label, columns) => h('select', {'aria-label': label, onchange() { isChosen = true; draw() }},
+  const picker = label => h('select', {'aria-label': label, onchange() { isChosen = true; draw() }},
     columns.map(({ns, environment}) => h('option', {value: ns}, environment)))
-  const from = picker('Promote from', columns), to = picker('Promote to', columns.filter(({ns}) => canWrite(ns)))
+  const from = picker('Promote from'), to = picker('Promote to')
   const summary = h('b'), start = button('Promote…', submit, {kind: 'primary'})
+  const obstacle = h('p.hint.warning', {role: 'status'})
   const element = h('div.action-bar', {hidden: true}, summary,
     h('div.row', h('label.inline', 'from', from), h('label.inline', 'to', to)),
-    start, button('Clear', clear, {kind: 'quiet'}))
+    start, button('Clear', clear, {kind: 'quiet'}), obstacle)
   const listOf = ns => columns.find(column => column.ns === ns).list
 
   /**
@@ -159,11 +163,11 @@ function promotionBar(columns, selected, clear) {
    * source.
    */
   function suggest() {
-    const keys = [...selected], writable = columns.filter(({ns}) => canWrite(ns))
+    const keys = [...selected]
     const sourceFor = target =>
       columns.slice(0, columns.indexOf(target)).findLast(({list}) => keys.some(key => list.entries.has(key)))
     const hasGap = target => keys.some(key => !target.list.entries.has(key) && sourceFor(target)?.list.entries.has(key))
-    const target = writable.find(hasGap) ?? writable.findLast(sourceFor) ?? writable[0]
+    const target = columns.find(hasGap) ?? columns.findLast(sourceFor) ?? columns[0]
     const others = columns.filter(column => column !== target)
     to.value = target.ns
     from.value = (sourceFor(target) ?? others.find(({list}) => keys.some(key => list.entries.has(key))) ?? others[0]).ns
@@ -174,7 +178,9 @@ function promotionBar(columns, selected, clear) {
     if (!selected.size) return isChosen = false
     if (!isChosen) suggest()
     summary.textContent = `${number(selected.size)} selected`
-    start.disabled = from.value === to.value || ![...selected].some(key => listOf(from.value).entries.has(key))
+    const hasSource = from.value !== to.value && [...selected].some(key => listOf(from.value).entries.has(key))
+    start.disabled = !hasSource || !canEdit(to.value)
+    patch(obstacle, !canEdit(to.value) && whyNotEditable(to.value))
   }
 
   function submit() {

@@ -131,6 +131,14 @@ export function matchesPattern(pattern, ns) {
   return ns.length >= before.length + after.length && ns.startsWith(before) && ns.endsWith(after)
 }
 
+/** Reports whether some name matches two patterns. */
+export function patternsOverlap(a, b) {
+  if (!a.includes('*') || !b.includes('*')) return matchesPattern(a, b) || matchesPattern(b, a)
+  const [prefixA, suffixA] = a.split('*'), [prefixB, suffixB] = b.split('*')
+  const sharesPrefix = prefixA.startsWith(prefixB) || prefixB.startsWith(prefixA)
+  return sharesPrefix && (suffixA.endsWith(suffixB) || suffixB.endsWith(suffixA))
+}
+
 /** Returns the name of a key as an environment variable. */
 export const variableName = key => key.replace(/[^A-Za-z0-9]/gu, '_').toUpperCase().replace(/^\d/, '_$&')
 

@@ -2,7 +2,7 @@
 
 import {pageHref} from './router.js'
 import {editor, describeRules} from './editor.js'
-import {eventDiff} from './changes.js'
+import {approverOf, eventDiff} from './changes.js'
 import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
 import {followRename} from './drafts.js'
 import {loadRecipients, copyCommand, settingName, sharingRulesHelp} from './secrets.js'
@@ -12,7 +12,7 @@ import {configPath, get, getEntry, getEntries, ifMissing} from './api.js'
 import {formatJSON, maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink,
   toast} from './components.js'
-import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
+import {state, on, canRead, canEdit, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
 import {isSealed, typeOf, siblingsOf, isProduction, namesNamespace, spellingID, variableName,
   sharingRuleOf, recipientsKey, spellOverride} from './services.js'
 import {ago, byteSize, linkify, markInvisible, mono, typeName} from './format.js'
@@ -21,7 +21,7 @@ import {h, fill, query, renderList} from './dom.js'
 /** @type {import('./router.js').View} */
 export async function settingView(route, signal) {
   const {ns, key, when} = route, ref = refOf(route), isRule = !!sharingRuleOf(ns, key)
-  const isEditable = !when && canWrite(ns) && !isRule
+  const isEditable = !when && canEdit(ns) && !isRule
   const hrefOf = (ns, key) =>
     route.view === 'service' ? viewHref('service', route.args[0], ns, encodeKey(key)) : href(ref, key)
   const header = h('div.panel-header',
@@ -231,18 +231,19 @@ function settingHistory(route, hrefOf) {
     drawRevert()
     fill(sinceThen, current?.value !== entry?.value && [
       h('div.row', h('h3.grow', 'Changed since then'),
-        canWrite(ns) &&
+        canEdit(ns) &&
           button('Restore…', () => restore(refOf(route), [key]), {kind: 'small', 'aria-label': 'Restore this value'})),
       current && h('p.hint', `by ${current.updatedBy} `, ago(current.updatedAt)),
       maskedDiff(key, entry, current),
     ])
-    const canRestore = ({newValue, redacted}) => canWrite(ns) && !when && newValue !== null &&
+    const canRestore = ({newValue, redacted}) => canEdit(ns) && !when && newValue !== null &&
       newValue !== current?.value && !redacted?.newValue &&
       (!isSealed(current?.value) || isSealed(newValue)) // the server would not expose a secret
     renderList(list, events, event => JSON.stringify([event.id, event.redacted, canRestore(event)]), event => {
       const {revision, actor, comment, timestamp, newValue} = event, other = renames.get(revision)?.key
       return h('article.version',
-        h('div.row', revisionLink(ns, revision, key), h('b', actor), h('span.muted.grow', ago(timestamp)),
+        h('div.row', revisionLink(ns, revision, key), h('b', actor), approverOf(event),
+          h('span.muted.grow', ago(timestamp)),
           isConfigEvent(event) && canRestore(event) &&
             button('Restore', () => restore(`${ns}@${revision}`, [key]),
               {kind: 'small', 'aria-label': `Restore the value of revision ${revision}`})),

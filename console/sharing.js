@@ -1,15 +1,15 @@
 // The sharing rules, who can decrypt a namespace's secrets, which secrets need attention, and who
-// has read a namespace.
+// has access to a namespace and has read it.
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {readersList} from './readers.js'
 import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
 import {loadLive, loadSecretReport, watchSecrets, needsAttention} from './store.js'
-import {get, getList} from './api.js'
+import {get, getAll, getList} from './api.js'
 import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
-import {state, canRead, canWrite, href, viewHref} from './state.js'
+import {state, canRead, canWrite, covers, grantsOf, isUnrestrictedAdmin, href, viewHref} from './state.js'
 import {isProduction, affectsRecipients, recipientsKey} from './services.js'
-import {ago, count, keyName, mono} from './format.js'
+import {ago, count, keyName, longDate, mono} from './format.js'
 import {h, fill, patch} from './dom.js'
 
 function recipientsPart(ns, {managed, recipients}) {
@@ -71,6 +71,32 @@ function secretsPart(secrets) {
   ]
 }
 
+/** Describes what some grants, highest first, allow in a namespace that they all cover. */
+function describePermissions(grants) {
+  const [{role}] = grants, rollsBack = grants.some(({role}) => role === 'app')
+  if (role === 'admin') return 'Read and change'
+  const more = {approver: ['propose', 'approve'], proposer: ['propose']}[role] ?? []
+  return new Intl.ListFormat('en-GB').format(['Read', ...rollsBack ? ['roll back'] : [], ...more])
+}
+
+/** Renders the unexpired API keys with access to a namespace, as "confman key -for" lists them. */
+function accessPart(ns, keys) {
+  const holders = keys.filter(({notAfter}) => !(Date.parse(notAfter) < Date.now()))
+    .map(key => ({...key, grants: grantsOf(key).filter(grant => covers(grant, ns))}))
+    .filter(({grants}) => grants.length)
+  const row = ({name, principal, issuer, notAfter, grants}) => h('tr',
+    h('th', {scope: 'row'}, mono(name || principal),
+      issuer ? h('p.hint', 'for tokens and logins from ' + issuer)
+        : name && principal !== name && h('p.hint', 'used by ' + principal)),
+    recordCell('Can', describePermissions(grants)),
+    recordCell('Granted for', grants[0].namespaces ? mono(grants[0].namespaces.join(', ')) : 'all namespaces'),
+    recordCell('Expires', notAfter ? longDate(notAfter) : h('span.muted', 'never')))
+  return [
+    h('p.muted', 'Anyone who can change this namespace needs no approval. Check its applications’ other layers too.'),
+    recordTable('Access', ['API key', 'Can', 'Granted for', 'Expires'], h('tbody', holders.map(row))),
+  ]
+}
+
 /**
  * The secrets that need attention, in all namespaces that the user can read.
  * @type {import('./router.js').View}
@@ -124,6 +150,17 @@ export async function sharingView(route, signal) {
   }
   loadReaders()
 
+  // The same goes for the last use of each API key, which their list includes.
+  const access = isUnrestrictedAdmin() && h('div.stack', h('p.muted', 'Loading…'))
+  async function loadAccess() {
+    try {
+      patch(access, accessPart(ns, await getAll('/keys', {}, {signal, quiet: true})))
+    } catch ({detail}) {
+      fill(access, callout('warning', `Could not list the API keys: ${detail}.`))
+    }
+  }
+  if (access) loadLive(signal, ({action}) => action.startsWith('key.'), loadAccess)
+
   await loadLive(signal, event => affectsRecipients(ns, event), async () => {
     const [{body}, report] = await Promise.all([
       get(`/namespaces/${ns}/recipients`, {}, {signal}),
@@ -137,7 +174,7 @@ export async function sharingView(route, signal) {
     title: 'Sharing of ' + ns,
     content: [
       h('div', namespaceHeader(route)), section('Recipients', recipients), section('Secrets', secrets),
-      section('Readers', readers),
+      access && section('Access', access), section('Readers', readers),
     ],
   }
 }

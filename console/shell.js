@@ -2,24 +2,37 @@
 
 import {originOf} from './signin.js'
 import {assess, quorum, isReachable} from './cluster.js'
-import {failureConclusion, failureDetails, namespacesOf} from './failures.js'
-import {toneOf} from './verdict.js'
+import {awaitsUser} from './proposals.js'
+import {failureActions, failureConclusion, namespacesOf, suspectLines} from './failures.js'
+import {failureTone, reasonLines} from './verdict.js'
 import {button, linkButton, icon} from './components.js'
-import {state, on, deviceStorage, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
+import {state, on, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
 import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
-const {restoreLastGood} = lazy('./actions.js')
+const {restoreLastGood, undo, deliverNow} = lazy('./actions.js')
+
+/** Renders the link to the proposals, for a user who has to do with any. */
+function proposalsLink(isCurrent) {
+  const hasGrant = grantsOf(state.me).some(({role}) => ['proposer', 'approver'].includes(role))
+  if (!hasGrant && !state.proposals.length && !isCurrent) return null
+  const awaiting = state.proposals.filter(awaitsUser).length
+  const label = awaiting ? `Proposals: ${count(awaiting, 'awaits', 'await')} your approval` : 'Proposals'
+  const props = {id: 'to-proposals', 'aria-current': isCurrent && 'page', 'aria-label': label}
+  return h('a', {href: viewHref('proposals'), ...props}, icon('inbox'),
+    h('span', 'Proposals'), awaiting > 0 && h('b.counter', awaiting))
+}
 
 function drawNavigation() {
   const {me, route: {view, ns}, cluster} = state
   if (!me.role) return
-  const section = ['cluster', 'access'].includes(view) || view === 'history' && !ns ? view : 'settings'
+  const isProposals = ['proposals', 'proposal'].includes(view)
+  const section = isProposals || ['cluster', 'access'].includes(view) || view === 'history' && !ns ? view : 'settings'
   const link = (name, href, ...extra) =>
     h('a', {href, 'aria-current': name.toLowerCase() === section && 'page'}, name, extra)
   const {tone, title} = assess()
-  patch($('nav'), link('Settings', href()), link('History', viewHref('history')),
+  patch($('nav'), link('Settings', href()), proposalsLink(isProposals), link('History', viewHref('history')),
     link('Cluster', viewHref('cluster'),
       cluster.nodes.length > 0 && h('i.dot', {class: tone, role: 'img', 'aria-label': title, title})),
     isUnrestrictedAdmin() && link('Access', viewHref('access')))
@@ -36,7 +49,7 @@ function drawNotices() {
   showsDetails &&= state.failures.length > 0
   const asksToStay = state.me.role && deviceStorage instanceof Storage && !deviceStorage.stays
   // One at a time, so that they leave room for the page.
-  patch($('notices'), state.health.status === 'not-ready' ? outageNotice()
+  patch($('notices'), state.health.status === 'not-ready' ? notReadyNotice()
     : state.failures.length ? failureNotice(state.failures) : asksToStay && stayNotice())
 }
 
@@ -51,7 +64,7 @@ function stayNotice() {
     button('Stay signed in', choose('yes'), {kind: 'small'}), button('This tab only', choose('no'), {kind: 'small'}))
 }
 
-function outageNotice() {
+function notReadyNotice() {
   const {health: {isSilent, stalenessMs, node, reason}, cluster: {nodes}} = state
   const down = nodes.filter(node => !isReachable(node)).map(({id}) => id)
   const cause = isSilent || !down.length ? `${node || 'The node'}: ${reason}.`
@@ -73,19 +86,29 @@ function showDetails(isShown) {
   drawNotices()
 }
 
-/** Renders one notice for all failed and paused rollouts. */
+/** Sums up several failures. */
+function summarize(failures) {
+  const places = [...new Set(failures.filter(({outage}) => outage).flatMap(namespacesOf))], limit = 2
+  const stopped = failures.filter(({outage}) => !outage)
+  const tallies = [...Map.groupBy(stopped, ({state}) => state)].map(([state, {length}]) => `${length} ${state}`)
+  return [
+    places.length > 0 && h('b', 'Outage in ', places.slice(0, limit).join(', '),
+      places.length > limit && ` and ${places.length - limit} more`, '. '),
+    stopped.length > 0 &&
+      [h('b', count(stopped.length, 'rollout has', 'rollouts have'), ' stopped:'), ` ${tallies.join(', ')}.`],
+  ]
+}
+
+/** Renders one notice for all outages and stopped rollouts. The most urgent is the first. */
 function failureNotice(failures) {
-  const byState = Map.groupBy(failures, ({state}) => state), isSingle = failures.length === 1
-  const tone = toneOf(byState.has('failed') ? 'failed' : 'paused')
-  const tallies = [...byState].map(([state, {length}]) => `${length} ${state}`).sort().join(', ')
-  const conclusion = isSingle ? failureConclusion(failures[0])
-    : [h('b', `${count(failures.length, 'rollout')} have stopped:`), ` ${tallies}.`]
+  const isSingle = failures.length === 1, tone = failureTone(failures[0])
+  const conclusion = isSingle ? failureConclusion(failures[0]) : summarize(failures)
   const details = failure => {
     const [ns = failure.layers[0].namespace] = namespacesOf(failure)
     const link = linkButton('Applications', viewHref('applications', ns),
       {kind: 'small', 'aria-label': 'Applications of ' + ns})
-    return h('div.failure', {class: toneOf(failure.state)}, !isSingle && h('p', failureConclusion(failure)),
-      failureDetails(failure, link))
+    return h('div.failure', {class: failureTone(failure)}, !isSingle && h('p', failureConclusion(failure)),
+      suspectLines(failure), reasonLines(failure), failureActions(failure, link))
   }
   return h('div', {id: 'failures', class: tone},
     notice(tone, conclusion, button('Details', () => showDetails(!showsDetails),
@@ -117,9 +140,12 @@ export function startShell() {
   $('find').onkeydown = leaveSearch
   $('find').before(icon('search'))
   on('route status', () => { drawNavigation(); drawNotices() })
+  on('proposals', drawNavigation)
   on('failures', drawNotices)
   on('route', () => showDetails(false))
   on('restore', restoreLastGood)
+  on('undo', undo)
+  on('deliver', deliverNow)
   on('route', () => {
     const {view, args} = state.route
     if (view !== 'search') {

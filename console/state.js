@@ -1,4 +1,4 @@
-import {matchesPattern} from './services.js'
+import {isSystem, matchesPattern} from './services.js'
 
 /**
  * @typedef {{key: string, value: string, type: string, version: number, revision: number,
@@ -23,8 +23,23 @@ import {matchesPattern} from './services.js'
  * @property {string} [role]
  * @property {?string[]} [namespaces]  null for all
  * @property {string[]} [reads]
+ * @property {string[]} [proposes]
+ * @property {string[]} [approves]
  * @property {string[]} [through]      the API keys that an SSO user inherits from
  * @property {Access[]} [grants]
+ *
+ * @typedef {object} Proposal  A write that waits for an approval.
+ * @property {number} id
+ * @property {string} namespace
+ * @property {string[]} keys
+ * @property {string} actor
+ * @property {string} comment
+ * @property {string} createdAt
+ * @property {boolean} [own]       whether the user is its author
+ * @property {string} [outdated]   why it can no longer be approved
+ * @property {string} [revert]     how long after the approval it reverts, such as 900s
+ * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
+ * @property {{key: string, from: ?Entry, to: ?Entry}[]} [changes]  likewise
  */
 
 /**
@@ -51,10 +66,11 @@ export const state = {
   health: {}, // GET /health/ready
   cluster: {nodes: []}, // GET /cluster
   reverts: [], // temporary changes that have not reverted yet
-  failures: [], // the failed and paused rollouts; see failures.js
+  /** @type {Proposal[]} */
+  proposals: [], // the open ones, oldest first
+  failures: [], // the outages, and the failed and paused rollouts; see failures.js
   rollouts: {known: true, items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
   instances: new Map(), // their reports by namespace; only failed ones, unless the page shows a status
-  guardedChanges: 0, // how many this tab will roll back if they fail
   namespaces: new Map(), // by name
   /** @type {Route} */
   route: {view: '', ns: '', when: '', key: '', args: [], hash: ''},
@@ -65,8 +81,11 @@ export const state = {
 //   reset         events may have been missed, so everything must be reloaded
 //   namespaces    state.namespaces has changed
 //   reverts       state.reverts has changed
+//   proposals     state.proposals has been updated
 //   failures      state.failures, state.rollouts and state.instances have been updated
 //   restore       the user wants the last good settings back; the listener receives the layer
+//   undo          the user wants to undo a failed change; the listener receives it
+//   deliver       the user wants the pending changes delivered; the listener receives their namespace
 //   status        the health of the cluster has been updated
 //   drafts        a draft has changed
 //   route         state.route has changed
@@ -93,11 +112,39 @@ export function watchUser() {
   return () => userChanges !== start
 }
 
-/** Returns the API key's grants, highest first. */
-const grants = () => state.me.grants ?? []
-const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
-export const canRead = ns => grants().some(grant => covers(grant, ns))
-export const canWrite = ns => grants().some(grant => grant.role === 'admin' && covers(grant, ns))
+const roles = ['reader', 'app', 'proposer', 'approver', 'admin'] // lowest first
+
+/** Returns the grants of an API key or the user, highest first. @param {Access} access */
+export function grantsOf({grants, role, namespaces, reads, proposes, approves}) {
+  if (grants) return grants
+  const listed = [['reader', reads], ['proposer', proposes], ['approver', approves]]
+    .filter(([, patterns]) => patterns)
+    .map(([role, namespaces]) => /** @type {Access} */ ({role, namespaces}))
+  return [...role ? [{role, namespaces}] : [], ...listed].sort((a, b) => roles.indexOf(b.role) - roles.indexOf(a.role))
+}
+
+/** @type {(grant: Access, ns: string) => boolean} */
+export const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
+const reaches = (grant, role) => roles.indexOf(grant.role) >= roles.indexOf(role)
+const can = (role, ns) => grantsOf(state.me).some(grant => reaches(grant, role) && covers(grant, ns))
+export const canRead = ns => can('reader', ns)
+export const canApprove = ns => can('approver', ns)
+export const canWrite = ns => can('admin', ns)
+
+/** A proposal cannot create a namespace, or change validation and sharing rules. */
+export const canPropose = ns => can('proposer', ns) && state.namespaces.has(ns) && !isSystem(state.namespaces.get(ns))
+
+/** Reports whether the user can save changes to the settings of ns, or at least propose them. */
+export const canEdit = ns => canWrite(ns) || canPropose(ns)
+export const canEditSome = () => reaches(state.me, 'proposer')
+
+/** Explains what the user lacks if canEdit is false. */
+export function whyNotEditable(ns) {
+  if (!canRead(ns)) return `You do not have access to ${ns}.`
+  if (!can('proposer', ns)) return `You can only read ${ns}. Ask an admin to let you propose changes to it.`
+  return state.namespaces.has(ns) ? `Only an admin can change ${ns}.` : `Only an admin can create ${ns}.`
+}
+
 export const isAdmin = () => state.me.role === 'admin'
 export const isUnrestrictedAdmin = () => isAdmin() && !state.me.namespaces
 
@@ -133,6 +180,7 @@ export const listDrafts = only => [...drafts]
 export const encodeKey = key => key.split('/').map(encodeURIComponent).join('/')
 export const href = (ref = '', key = '') => '#/' + ref + (key && '/' + encodeKey(key))
 export const viewHref = (view, ...args) => ['#/-', view, ...args].join('/')
+export const proposalHref = id => viewHref('proposals', id)
 export const refOf = ({ns, when}) => ns + (when && '@' + when)
 export const go = hash => { location.hash = hash }
 

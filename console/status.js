@@ -1,7 +1,7 @@
 // The two facts about running instances: their health, and the state of their rollout. Every page
 // that shows them uses this module, so that they agree.
 
-import {stateBadge} from './verdict.js'
+import {isDown, stateBadge} from './verdict.js'
 import {isRolling, layerOf, outside, restarts} from './programs.js'
 import {badge} from './components.js'
 import {state, viewHref} from './state.js'
@@ -40,7 +40,7 @@ function healthBadges({groups = [], others = [], known = true}) {
   if (!known && groups.length + others.length > 0) return [badge('Health unknown', 'warning')]
   const present = Object.entries(healths).filter(([health]) => counts[health] > 0)
   return [
-    ...groups.some(({size}) => size === 0) ? [badge('Down', 'danger')] : [],
+    ...groups.some(isDown) ? [badge('Down', 'danger')] : [],
     ...present.map(([health, [label, tone]]) => badge(`${number(counts[health])} ${label}`, tone)),
   ]
 }

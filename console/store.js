@@ -3,10 +3,11 @@
 
 import {quiet, configPath, send, get, getAll, getList, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
-import {rulesKey, recipientsLast} from './services.js'
+import {affectsRecipients, rulesKey, recipientsLast} from './services.js'
 import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
+export const isProposalEvent = ({action}) => action.startsWith('proposal.')
 export const isRedaction = ({action}) => action === 'audit.redact'
 
 let position // where the stream resumes; see streamEvents
@@ -30,11 +31,28 @@ export const ignoreOutage = error => { if (error.status === undefined && error.n
 
 const refreshNamespaces = coalesce(() => loadNamespaces().catch(ignoreOutage), 250)
 
+let hasMissedProposals = false
+
+/** Loads the open proposals. The node checks each of them, so this follows events instead of a timer. */
+export const loadProposals = coalesce(async () => {
+  hasMissedProposals = true
+  state.proposals = await getAll('/proposals')
+  hasMissedProposals = false
+  emit('proposals')
+}, 250)
+
+const refreshProposals = () => loadProposals().catch(ignoreOutage)
+
+/** Reports whether an event opens or closes a proposal, or may outdate one. */
+const affectsProposals = event =>
+  isProposalEvent(event) || state.proposals.some(({namespace}) => affectsRecipients(namespace, event))
+
 /** Reloads everything, and follows the audit log from the current revision. */
 export async function resync() {
   revision = await loadNamespaces()
   position = {since: revision}
   connect()
+  refreshProposals()
   emit('reset')
 }
 
@@ -64,6 +82,7 @@ function receive(events) {
     if (!state.namespaces.has(path)) state.namespaces.set(path, {path, description: '', keys: 0})
   }
   if (events.some(affectsNamespaces)) refreshNamespaces()
+  if (events.some(affectsProposals)) refreshProposals()
   if (state.reverts.length) pollStatus()
   emit('changes', events)
 }
@@ -121,6 +140,7 @@ export const pollStatus = coalesce(async () => {
       state.reverts = reverts
       emit('reverts')
     }
+    if (hasMissedProposals) refreshProposals()
     await Promise.allSettled([loadCluster(), loadReverts()])
   }
   emit('status')

@@ -3,9 +3,9 @@
 import {exportMenu} from './export.js'
 import {lastRollbackIn, pollFailures} from './failures.js'
 import {statusLink} from './status.js'
-import {describeRollback} from './verdict.js'
+import {rollbackCallout} from './verdict.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
-import {state, on, canWrite, href, viewHref, refOf} from './state.js'
+import {state, on, canEdit, canWrite, href, viewHref, refOf} from './state.js'
 import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
 import {breakable, markInvisible, mono} from './format.js'
 import {h, patch, lazy} from './dom.js'
@@ -28,7 +28,7 @@ export function rollbackLine(ns, signal) {
   const element = h('div', {id: 'rollback', role: 'status'})
   const draw = () => {
     const last = lastRollbackIn(ns)
-    patch(element, last && h('div.callout.warning.row', icon('undo'), h('p.grow', describeRollback(last))))
+    patch(element, last && rollbackCallout(last))
   }
   on('failures', draw, signal)
   draw()
@@ -93,7 +93,7 @@ const otherTabs = {history: 'History', applications: 'Applications', sharing: 'S
 /** Renders the header of a namespace's pages, with a tab for each. */
 export function namespaceHeader(route) {
   const {ns, when, view} = route, record = state.namespaces.get(ns), service = splitName(ns)?.service
-  const isEditable = !when && canWrite(ns), showsSettings = view === 'namespace'
+  const isEditable = !when && canEdit(ns), showsSettings = view === 'namespace'
   const hrefOf = showsSettings ? href : ns => viewHref(view, ns)
   const environments = service && environmentTabs(service, ns, hrefOf)
   const tab = (label, href, isCurrent) => h('a', {href, 'aria-current': isCurrent && 'page'}, label)
@@ -103,7 +103,7 @@ export function namespaceHeader(route) {
       title: ns,
       badges: [
         productionBadge(ns), record?.rulesFor && badge('Validation rules for ' + record.rulesFor.join(', ')),
-        !canWrite(ns) && badge([icon('lock'), 'Read-only']),
+        !canWrite(ns) && badge([icon('lock'), canEdit(ns) ? 'Changes need approval' : 'Read-only']),
       ],
       description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner]
         .filter(Boolean).join(' · '),
@@ -111,7 +111,8 @@ export function namespaceHeader(route) {
         showsSettings && isEditable && linkButton('Import', viewHref('import', ns)),
         showsSettings && (record || when) && exportMenu(refOf(route)),
         record && menu('More', linkButton('Compare…', compareHref(route), {kind: 'quiet'}),
-          isEditable && button('Delete namespace…', () => deleteNamespace(ns), {kind: 'quiet danger', icon: 'trash'})),
+          !when && canWrite(ns) &&
+            button('Delete namespace…', () => deleteNamespace(ns), {kind: 'quiet danger', icon: 'trash'})),
         showsSettings && isEditable &&
           button('New setting', () => newSetting(ns), {kind: 'primary', icon: 'plus', id: 'new'}),
       ],

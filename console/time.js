@@ -24,6 +24,9 @@ export function secondsUntil(text, written, now = new Date()) {
   return end > written ? Math.max(1, Math.ceil((+end - +now) / 1000)) : NaN
 }
 
+/** Reports whether a text for secondsUntil is a duration, as opposed to a deadline. */
+export const isDuration = text => parseDuration(normalize(text).replace(/^in /, '')) >= 0
+
 const normalize = text => text.trim().replace(/\s+/g, ' ').toLowerCase()
 
 const units = {

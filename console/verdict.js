@@ -1,8 +1,8 @@
-// Puts the leader's verdict on a group into words and a progress bar. It decides nothing.
+// Puts the leader's verdict on a group into words and a progress bar. It decides nothing. Only
+// reasonLines and groupName speak of the leader, flags, roles and API keys, so they go behind Details.
 
-import {badge, changeLink} from './components.js'
-import {recipientsKey} from './services.js'
-import {ago, count, mono, number} from './format.js'
+import {badge, changeLink, icon} from './components.js'
+import {ago, count, listKeys, mono, number} from './format.js'
 import {h} from './dom.js'
 
 /**
@@ -11,6 +11,7 @@ import {h} from './dom.js'
  * @typedef {object} Layer
  * @property {string} namespace
  * @property {number} goodAt       the revision of its last good settings, or 0
+ * @property {number} [target]     the revision that the group has, or is rolling out
  * @property {Change[]} [changes]  that are being rolled out
  * @property {Change[]} [failed]   that failed first
  * @property {Change[]} [refused]  that skipped their rollout, and that an instance cannot run
@@ -26,6 +27,8 @@ import {h} from './dom.js'
  * @property {string} [kept]    why the leader did not roll the change back
  * @property {boolean} [hiddenChanges]  whether a layer that the user cannot read has changed
  * @property {string[]} [allLayers]     omitted if the user cannot read one of them
+ * @property {boolean} [outage]         whether the group is down, or no member passes its probe
+ * @property {string} [idPrefix]
  * @property {number} [size]
  * @property {number} [failing]         how many members fail their probe
  * @property {string} [failingReason]
@@ -39,12 +42,20 @@ const states = {
   complete: ['Up to date'], // not green, because the instances may all be failing
 }
 export const toneOf = state => states[state]?.[1]
+/** @param {Verdict} verdict */
+export const failureTone = ({state, outage}) => outage ? 'danger' : toneOf(state)
 export const stateBadge = state => badge(states[state]?.[0] ?? state, toneOf(state))
 
 /** The tone of each state of a member, in the order of the progress bar. */
 export const memberTones = {passed: 'success', trying: 'info', failed: 'danger', waiting: ''}
 
 export const isStopped = ({state}) => ['failed', 'paused'].includes(state)
+
+/** @param {Verdict} verdict */
+export const needsAttention = verdict => isStopped(verdict) || !!verdict.outage
+
+/** @param {Verdict} verdict */
+export const isDown = ({size, cause}) => size === 0 || cause === 'down'
 
 // What each cause means for the reader, and whether restoring the last good settings may help.
 /** @type {Record<string, [string, boolean]>} */
@@ -53,19 +64,23 @@ const causes = {
   'instance-failed': ['One instance fails with settings that the others run.', true],
   lost: ['An instance was lost. Start or restart one to continue.', true],
   'unrelated-failure': ['The change is not the cause. The rollout resumes once the instance recovers.', false],
-  'slow-start': ['The change is not the cause. An instance needs a longer -healthy.', false],
+  'slow-start': ['The change is not the cause. An instance needs more time to start.', false],
   'not-tried': ['An instance could not try the change.', false],
-  'none-healthy': ['No instance passes its probe.', true],
+  'none-healthy': ['No instance passes its health check.', true],
   stalled: ['An instance is holding it up.', true],
-  'cannot-store': ['The change is not the cause. The leader cannot write.', false],
+  'cannot-store': ['The change is not the cause. Confman cannot store the rollout.', false],
 }
 
-/** Names the first keys of a change, and counts the others. */
-function listKeys(all, limit = 5) {
-  const keys = [...new Set(all.length > 1 ? all.filter(key => key !== recipientsKey) : all)]
-  const rest = keys.length > limit ? ` and ${count(keys.length - limit, 'other key')}` : ''
-  return keys.slice(0, limit).join(', ') + rest
-}
+/**
+ * Rewords the reason of an instance for someone who does not know the flags of "confman run". Instances
+ * of every release send it as text. Nothing depends on a match, and any other text stays as it is.
+ */
+export const plainReason = text => text
+  .replace(/-probe failed: ([^;]*)/, (_, why) => `health check failed (${why.replace('HTTP status', 'HTTP')})`)
+  .replace('-probe', 'health check')
+  .replace(/^health/, 'Health')
+
+const changedKeys = ({layers}) => layers.flatMap(changesOf).flatMap(({keys}) => keys)
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
 function meaningOf(verdict) {
@@ -77,15 +92,25 @@ function meaningOf(verdict) {
   if (cause === 'rejected' && !concernedLayers(verdict).length) {
     return ['The change is in a layer that you cannot read.', false]
   }
-  if (cause === 'rejected' && !kept && size > 0) return ['The leader is trying to roll the change back.', false]
+  if (cause === 'rejected' && !kept && size > 0) return ['The change is being rolled back.', false]
   if (cause === 'rejected') {
-    const keys = layers.flatMap(changesOf).flatMap(({keys}) => keys)
+    const keys = changedKeys(verdict)
     return [`The change${keys.length ? ' to ' + listKeys(keys, 2) : ''} was not rolled back. Fix or undo it.`, true]
   }
   return causes[cause] ?? [hasChanges ? 'A change may be the cause.' : 'An instance needs attention.', true]
 }
 
-export const conclusionOf = verdict => meaningOf(verdict)[0]
+/** Describes an outage, and what it means for any change. @param {Verdict} verdict */
+function describeOutage(verdict) {
+  const {state, cause, command} = verdict, keys = changedKeys(verdict)
+  const outage = `No instance of ${command} ${isDown(verdict) ? 'is up' : 'passes its health check'}.`
+  if (state === 'failed') return `${outage} ${meaningOf(verdict)[0]}`
+  if (!keys.length) return outage
+  const acquittal = cause === 'unrelated-failure' ? 'is not the cause, but ' : ''
+  return `${outage} The change to ${listKeys(keys, 2)} ${acquittal}has not been rolled out.`
+}
+
+export const conclusionOf = verdict => verdict.outage ? describeOutage(verdict) : meaningOf(verdict)[0]
 export const mayBlameChange = verdict => meaningOf(verdict)[1]
 
 /** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
@@ -97,16 +122,22 @@ export function concernedLayers({layers, hiddenChanges}) {
   return changed.length || hiddenChanges ? changed : layers
 }
 
-/** Renders a line for each change of a verdict. @param {Verdict} verdict */
-export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(({revision, actor, keys}) =>
-  h('p', 'Revision ', changeLink(layer.namespace, revision), layers.length > 1 && ' of ' + layer.namespace,
-    ' by ', h('b', actor), ' changed ', mono(listKeys(keys)), '.')))
+/** @type {(ns: string, change: Change, namesNamespace: boolean) => any[]} */
+export const describeChange = (ns, {revision, actor, keys}, namesNamespace) =>
+  [changeLink(ns, revision), namesNamespace && ' of ' + ns, ' by ', h('b', actor), ' changed ', mono(listKeys(keys))]
 
-/** Renders why a rollout has stopped. @param {Verdict} verdict */
-export function reasonLines({actor, cause, reason, kept, layers}) {
+/** Renders a line for each change of a verdict. @param {Verdict} verdict */
+export const changeLines = ({layers}) => layers.map(layer => changesOf(layer).map(change =>
+  h('p', 'Revision ', describeChange(layer.namespace, change, layers.length > 1), '.')))
+
+export const groupName = ({command, actor}) => `${command} (API key ${actor})`
+
+/** Renders who reports on a rollout, and why it has stopped. @param {Verdict} verdict */
+export function reasonLines({actor, cause, reason, failingReason, kept, layers}) {
   const details = cause === 'rejected' ? layers.map(({detail}) => detail).filter(d => d && !reason.includes(d)) : []
+  const text = [reason ?? failingReason, ...details].filter(Boolean).join(': ')
   return [
-    h('p', `Reported by API key ${actor}: ${[reason, ...details].join(': ')}.`),
+    h('p', `Reported by API key ${actor}${text && ': ' + plainReason(text)}.`),
     cause === 'rejected' && kept && h('p', `The leader kept it, because ${kept}.`),
   ]
 }
@@ -117,8 +148,8 @@ export const describeProgress = ({size, tally: {passed = 0} = {}}) =>
 
 /** Describes the members that fail their probe, if there are any. @param {Verdict} verdict */
 export const describeFailing = ({command, size, failing, failingReason}) => failing > 0 &&
-  `${number(failing)} of ${count(size, 'instance')} of ${command} ${failing === 1 ? 'is' : 'are'} failing` +
-    (failingReason ? `: ${failingReason}.` : '.')
+  `${number(failing)} of ${count(size, 'instance')} of ${command} ${failing === 1 ? 'is' : 'are'} failing.` +
+    (failingReason ? ` ${plainReason(failingReason)}.` : '')
 
 /** Renders a segment for each member, or for each state if the list is incomplete. @param {Verdict} verdict */
 export function progressBar({members = [], tally = {}, size}) {
@@ -136,12 +167,14 @@ export function progressBar({members = [], tally = {}, size}) {
     h('p.legend', {'aria-hidden': 'true'}, present.map(state => h('span', segment(state, null, 0), label(state)))))
 }
 
-/** Renders one of the leader's rollbacks as a sentence. */
-export const describeRollback = ({namespace, revision, time, reason, keys}) => [
-  h('b', 'An earlier change ', keys && ['to ', mono(listKeys(keys)), ' '], 'was rolled back'),
-  ' in ', changeLink(namespace, revision), ' ', ago(time), `, because ${reason}.`,
-]
+/** Renders one of the leader's rollbacks. isLatest means that nothing has changed since. */
+export const rollbackCallout = ({namespace, revision, time, reason, keys}, isLatest = false, namesNamespace = false) =>
+  h('div.callout.warning.row.rollback', icon('undo'), h('p.grow',
+    h('b', isLatest ? 'The last change ' : 'An earlier change ', keys && ['to ', mono(listKeys(keys)), ' '],
+      'was rolled back'),
+    ' in ', changeLink(namespace, revision), namesNamespace && ' of ' + namespace, ' ', ago(time),
+    `, because ${plainReason(reason)}.`))
 
 /** @param {Verdict} verdict */
-export const describeLockOut = ({actor, command}) =>
-  `API key ${actor} no longer has access, so its instances of ${command} may still run old settings.`
+export const describeLockOut = ({command}) =>
+  `The instances of ${command} no longer have access, and may still run old settings.`
