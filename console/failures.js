@@ -56,7 +56,7 @@ const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).lengt
  * Only the pages that show a status need the instances that have not failed.
  */
 export const pollFailures = coalesce(async () => {
-  const showsStatus = ['home', 'service', 'namespace'].includes(state.route.view)
+  const showsStatus = ['home', 'service', 'namespace', 'proposal'].includes(state.route.view)
   const query = {state: !showsStatus && 'failed', limit: 10000, stale: true}
   const [rollouts, response] = await Promise.all([
     loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),

@@ -61,9 +61,11 @@ const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
+/** That of an outage is short, so that the diff and the offer to skip the rollout fit on a phone. */
 const describeFailure = failure => callout(failureTone(failure), h('p', failureConclusion(failure)),
-  suspectLines(failure), failureActions(failure),
-  disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`, reasonLines(failure)))
+  !failure.outage && suspectLines(failure), failureActions(failure),
+  disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`,
+    failure.outage && suspectLines(failure), reasonLines(failure)))
 
 /**
  * Asks the leader what it would do with a write. If the rollout is skipped, that includes why it would
@@ -98,8 +100,9 @@ function skipOffer(ns, {checked, isForced, onchange}) {
       const isUrgent = groups.some(isInOutage) && !box.checked
       element.hidden = !groups.length && !isUnknown && !box.checked
       effect.classList.toggle('warning', box.checked || isUrgent)
-      const purpose = isUrgent ? 'Without this, the change may reach no failing instance. ' : 'For an outage. '
-      patch(effect, !isForced && purpose, `${subject} will then restart ${size === 1 ? 'immediately' : 'together'}.`)
+      patch(effect, !isForced && !isUrgent && 'For an outage. ',
+        `${subject} will then restart ${size === 1 ? 'immediately' : 'together'}.`,
+        isUrgent && ' Otherwise the change may not reach the instances that fail.')
 
       const hadObjections = objections.hasChildNodes()
       patch(objections, box.checked && [

@@ -3,6 +3,7 @@
 
 import {awaitsUser, proposalBadge} from './proposals.js'
 import {review, serverWarning} from './review.js'
+import {pollFailures} from './failures.js'
 import {statusLink} from './status.js'
 import {loadInstances, describeImpact} from './programs.js'
 import {notesOf, settingName} from './secrets.js'
@@ -159,5 +160,6 @@ export async function proposalView({args: [text]}, signal) {
   const isRelevant = event => event.proposal === id || proposal && affectsRecipients(proposal.namespace, event)
   await loadLive(signal, isRelevant, load)
   on('failures', listInstances, signal)
+  on('route', pollFailures, signal) // other pages poll only the instances that have failed
   return {title: 'Proposal ' + id, content: page}
 }
