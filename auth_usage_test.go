@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -450,7 +451,7 @@ func TestUsageFileDamaged(t *testing.T) {
 func TestOmitValues(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
-	n, name := c.leader(), "omit-values"
+	n, name := c.leader(), "omit-values-"+strings.ToLower(rand.Text()[:8]) // -count shares the cluster
 	key := c.putAPIKey(name, `{"role":"reader"}`)
 	n.put(t, name, "k", "canary-1")
 	n.put(t, name, "k", "canary-2")
