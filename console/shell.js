@@ -18,10 +18,10 @@ function proposalsLink(isCurrent) {
   const hasGrant = grantsOf(state.me).some(({role}) => ['proposer', 'approver'].includes(role))
   if (!hasGrant && !state.proposals.length && !isCurrent) return null
   const awaiting = state.proposals.filter(awaitsUser).length
-  const label = awaiting ? `Proposals: ${count(awaiting, 'awaits', 'await')} your approval` : 'Proposals'
+  const label = awaiting ? `Proposals ${count(awaiting, 'awaits', 'await')} your approval` : 'Proposals'
   const props = {id: 'to-proposals', 'aria-current': isCurrent && 'page', 'aria-label': label}
   return h('a', {href: viewHref('proposals'), ...props}, icon('inbox'),
-    h('span', 'Proposals'), awaiting > 0 && h('b.counter', awaiting))
+    h('span', 'Proposals'), ' ', awaiting > 0 && h('b.counter', awaiting))
 }
 
 function drawNavigation() {
