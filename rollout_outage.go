@@ -93,8 +93,8 @@ func (g *rolloutGroup) isInOutage() bool {
 	return g.IsDown || g.find(isOutOfService) != nil && g.find(isHealthy) == nil
 }
 
-// isOutOfService reports whether a member is failing, or was until its turn.
+// isOutOfService reports whether a member is failing, or was until its turn and has had no verdict since.
 func isOutOfService(m *groupMember) bool {
-	isRetrying := m.Health == healthTrying && m.OnTrial && m.WasFailing
+	isRetrying := m.Health == healthTrying && m.WasFailing && (m.OnTrial || m.Outcome == trialReturning)
 	return (isFailing(m) || isRetrying) && !m.Serving
 }

@@ -183,11 +183,13 @@ var outageTests = []decisionTest{
 		r.run(2 * memberTimeout)
 		r.check(r.Losses == 0, "no loss")
 	}},
-	{"an outage lasts while a failing instance tries a change", "a", func(r *rig) {
+	{"an outage lasts while a failing instance tries a change, and returns from it", "a", func(r *rig) {
 		r.ail("a")
 		r.change()
 		r.take("a")
 		r.check(r.isInOutage(), "an outage")
+		r.giveUp("a", trialReturning, healthTrying)
+		r.check(r.isInOutage(), "an outage during the return")
 		r.play("a", func(m *rigMember, _ int64) { m.Serving = true })
 		r.check(!r.isInOutage(), "none for an object with a ready pod")
 	}},
