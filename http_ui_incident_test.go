@@ -176,6 +176,81 @@ func TestConsoleDeliverNow(t *testing.T) {
 	p.pollUntil(`!$('failures')`)
 }
 
+// TestConsoleFailedDelivery delivers a value that crashes the application, and that another group
+// has rejected.
+func TestConsoleFailedDelivery(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "common", "LEVEL", "1")
+	database := filepath.Join(t.TempDir(), "database")
+	writeFile(t, database, "")
+	startRolling(t, n.addKey(t, "shop", "app", "common"), n, "-probe", "test -e "+database, "common")
+	billing := startRolling(t, n.addKey(t, "billing", "reader", "common"), n, "common")
+	p := b.openSignedIn(n, adminKey, "#/common")
+	p.pollUntil(`$('status').innerText.includes('2 healthy')`)
+	os.Remove(database)
+	p.pollUntil(`!!$('failures')`)
+	n.put(t, "common", "LEVEL", "bad")
+	n.put(t, "common", "SWITCH", "on")
+
+	// The review warns that the healthy group has rejected the value.
+	p.visit("#/-/applications/common")
+	p.waitText("Rollout failed", ".rollout")
+	p.click("Deliver now")
+	p.waitText("LEVEL 1 → bad SWITCH new on", ".diff-list")
+	p.waitText("Rollout failed", "#failed")
+	p.click("Deliver now")
+
+	// The way back covers the whole delivery, and skips its rollout.
+	p.waitText("Restore the last good settings", "#outcomes")
+	p.checkView("failed delivery")
+	p.evalString(`query('#outcomes .row button').click(), ''`)
+	p.waitText("LEVEL bad → 1", ".diff-list")
+	p.waitFor(`query('#skip input').checked`)
+	p.confirm()
+	checkValues(t, n, "common", map[string]string{"LEVEL": "1"})
+	writeFile(t, database, "")
+	p.pollUntil(`!$('failures') && !$('outcomes').innerText`)
+	billing.waitForNote("1")
+}
+
+// TestConsoleDeliverQueued delivers a shared layer, one of whose changes waits behind another group's rollout.
+func TestConsoleDeliverQueued(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "common", "LEVEL", "1")
+	n.put(t, "billing", "POOL", "1")
+	dir := t.TempDir()
+	database, gate := filepath.Join(dir, "database"), filepath.Join(dir, "gate")
+	writeFile(t, database, "")
+	shop := startRolling(t, n.addKey(t, "shop", "app", "common"), n, "-probe", "test -e "+database, "common")
+	billing := newShell(t, n.addKey(t, "billing", "app", "common", "billing"), n)
+	child := `trap 'until [ ! -e ` + gate + ` ]; do sleep 0.1; done; kill $!; exit' TERM; sleep 600 & wait`
+	billing.startService("-rolling", "-healthy", "1s", "-kill", "1h", "common,billing", "--", "sh", "-c", child)
+	p := b.openSignedIn(n, adminKey, "#/common")
+	p.pollUntil(`$('status').innerText.includes('2 healthy')`)
+
+	// The instance of billing stays in its turn until the test ends.
+	writeFile(t, gate, "")
+	defer os.Remove(gate)
+	n.put(t, "billing", "POOL", "2")
+	p.visit("#/-/applications/billing")
+	p.waitText("1 trying", ".rollout")
+	passed := n.put(t, "common", "LEVEL", "2").Revision
+	shop.waitForNote("2")
+	p.pollUntil(fmt.Sprintf(`state.rollouts.items.some(g => g.actor === 'shop' && g.layers[0].good === %d)`, passed))
+	os.Remove(database)
+	p.pollUntil(`!!$('failures')`)
+	n.put(t, "common", "SWITCH", "on")
+
+	p.visit("#/-/applications/common")
+	p.click("Deliver now")
+	p.waitText("LEVEL 1 → 2", ".diff-list")
+	p.waitText("SWITCH new on", ".diff-list")
+	p.click("Deliver now")
+	p.waitText("Delivering", "#toast")
+}
+
 // TestConsoleServiceDown checks the notice and the card of a group whose last instance has crashed.
 func TestConsoleServiceDown(t *testing.T) {
 	t.Parallel()

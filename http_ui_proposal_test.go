@@ -7,6 +7,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -127,6 +128,13 @@ func TestConsoleApproval(t *testing.T) {
 	ana.checkView("history with an approval")
 	ana.visit("#/" + ns + "/LEVEL")
 	ana.waitText("ana approved by bo", ".version")
+
+	// The link in the chat tells of a rollback.
+	bad := n.propose(t, s.ana, ns, `{"LEVEL":"bad"}`)
+	ana.visit(proposalPage(bad))
+	n.wantApproval(t, s.bo, bad, http.StatusOK)
+	ana.waitText("exit status 3", "#main .callout.warning")
+	ana.checkView("proposal that was rolled back")
 }
 
 // TestConsoleProposingActions checks that every way to change a setting ends in a proposal for someone who
@@ -190,6 +198,17 @@ func TestConsoleProposingActions(t *testing.T) {
 	n.put(t, ns, "OTHER", "1")
 	s.propose(admin, "LEVEL")
 	admin.waitAwaiting("5")
+
+	// For drafts, it also survives a reload.
+	admin.visit("#/" + ns + "/LEVEL")
+	admin.fill("Value", "debug")
+	admin.review()
+	admin.click("Ask a second person")
+	admin.waitText("Propose", "#save")
+	admin.evalString(`window.isOld = true, drafts.clear(), location.reload(), ''`) // or the browser would ask first
+	admin.waitFor(`!window.isOld && !!$('review')`)
+	admin.review()
+	s.propose(admin, "LEVEL")
 	checkValues(t, n, ns, map[string]string{"LEVEL": "error", "DB_POOL": "20"})
 }
 
@@ -203,6 +222,8 @@ func TestConsoleProposalPage(t *testing.T) {
 	n.put(t, ns, "HOSTS", "first\n"+lines+"old")
 	patch, _ := json.Marshal(map[string]string{
 		"HOSTS": "first\n" + lines + "last\u202e", "ADMIN_PASSWORD": "hunter2-hunter2", "LONG": strings.Repeat("x", 200_000) + "end",
+		"LEVEL": "\ufeff-----BEGIN AGE ENCRYPTED FILE-----\nplain.example.com", "MARK": "©\u202e ad\u034fmin \U0001F469\u200d\U0001F4BB \u2764\ufe0f",
+		"MORE": strings.Repeat("row\n", 20_000) + "bottom",
 	})
 	mustDo(t, "PATCH", n.url+"/api/v1/config/"+ns+"?propose&revert=90m", s.ana, string(patch))
 	mustDo(t, "PATCH", n.url+"/api/v1/config/"+ns+"?propose&seal", s.ana, `{"DB_POOL":"9000"}`)
@@ -213,15 +234,16 @@ func TestConsoleProposalPage(t *testing.T) {
 	large, sealing := open[0].ID, open[1].ID
 
 	p := s.openSignedIn(n, s.bo, proposalPage(large))
-	for _, want := range []string{"hunter2-hunter2", "xend", "first line", "last"} {
+	for _, want := range []string{"hunter2-hunter2", "xend", "first line", "last", "plain.example.com", "row bottom"} {
 		p.waitText(want, ".diff-list")
 	}
-	p.waitFor(`query('.diff-list').innerText.match(/line/g).length === 3000 && !!query('.diff-list .invisible')`)
+	p.waitFor(`query('.diff-list').innerText.match(/line/g).length === 3000`)
+	p.waitFor(`[...document.querySelectorAll('.diff-list .invisible')].map(e => e.dataset.label.slice(-4)).join() === '202E,FEFF,202E,034F'`)
 	p.waitText("1 h 30 min", ".form .warning")
 	p.waitAwaiting("2")
 
 	p.visit(proposalPage(sealing))
-	p.waitText("DB_POOL Becomes a secret", ".diff-list")
+	p.waitText("Becomes a secret", ".diff-list")
 	p.waitText("DB_POOL", ".form .warning")
 	n.put(t, ns, "db/pool", "21")
 	p.waitText("db/pool has been modified", "#main")
@@ -229,14 +251,26 @@ func TestConsoleProposalPage(t *testing.T) {
 	p.waitAwaiting("1")
 	p.checkView("outdated proposal")
 	p.click("Reject")
+	p.waitReview()
 	p.fill("Comment", "too late")
-	p.click("Reject in production")
+	p.click("Reject")
 	p.waitText("Rejected by bo", ".form")
 	p.waitText("too late", ".form")
 	p.waitFor(`!window.hasShownSaved`)
 	if open := n.proposals(t); len(open) != 1 || open[0].ID != large {
 		t.Errorf("got the proposals %+v, want only %d", open, large)
 	}
+
+	// Someone else is faster.
+	contested := n.propose(t, s.ana, ns, `{"CACHE":"on"}`)
+	p.allowErrors("404")
+	p.visit(proposalPage(contested))
+	p.click("Reject")
+	p.waitReview()
+	n.wantApproval(t, adminKey, contested, http.StatusOK)
+	p.click("Reject")
+	p.waitText("Approved by ops@test", ".form")
+	p.waitFor(`!$('dialog').open && !!$('outcomes').innerText`)
 
 	// Another API key of the author cannot approve, and a reader can do nothing.
 	twin := s.cluster.putAPIKey("ana-laptop", `{"role":"admin","principal":"ANA"}`)
@@ -272,12 +306,26 @@ func TestConsoleGrants(t *testing.T) {
 
 	p := s.openSignedIn(n, adminKey, "#/-/access")
 	p.waitText("Proposes and approves in *-production", "tbody")
+	p.click("New API key")
+	p.fill("API key name", "di")
+	p.fill("May propose and approve changes to", "*-production")
+	p.click("Review")
+	p.click("Create")
+	p.click("Done")
+	production := patterns{"*-production"}
+	checkPolicy("di", keyPolicy{Role: "reader", Principal: "di", Namespaces: production, Approves: production})
+
 	p.click("Edit bo")
 	p.choose("Expires", "90")
 	p.click("Review")
 	p.confirm()
-	production := patterns{"*-production"}
 	checkPolicy("bo", keyPolicy{Role: "reader", Principal: "bo", Namespaces: production, Approves: production})
+
+	id := n.propose(t, s.ana, ns, `{"LEVEL":"info"}`)
+	p.waitAwaiting("1")
+	p.click("Revoke ana")
+	p.waitFor(`query('#checklist a').hash === ` + jsString(proposalPage(id)))
+	p.closeDialog()
 
 	p.click("Edit ana")
 	p.fill("May propose and approve changes to", "shop-*")

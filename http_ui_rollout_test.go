@@ -105,7 +105,7 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 	p := b.openAtWidth(n, adminKey, "#/api/LEVEL", 390)
 	p.fill("Value", "2")
 	p.save()
-	p.waitText("The change to LEVEL is not the cause", "#failures")
+	p.waitText("The change to LEVEL has not been rolled out", "#failures")
 	const isWhole = `[...$('failures').querySelectorAll('p')].every(e => e.scrollHeight <= e.clientHeight) && $('top').offsetHeight < innerHeight / 5`
 	p.waitFor(isWhole)
 	p.click("Details")

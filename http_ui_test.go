@@ -611,7 +611,6 @@ func TestConsoleRollout(t *testing.T) {
 	bo.visit("#/-/cluster")
 	bo.click("Details")
 	bo.waitText(blame, "#failures")
-	bo.evalString(`fill($('outcomes'))`) // the tab has an offer of its own
 	bo.click("Restore the last good settings")
 	bo.waitText("1 setting will change in one revision. LEVEL bad → 2", "#dialog")
 	bo.waitGone("Duration")
@@ -785,8 +784,7 @@ func TestConsoleWatches(t *testing.T) {
 		p.confirm()
 		report(stateRunning, latest())
 		p.waitText("2 of 2 instances updated", "#toast")
-		p.pollUntil(`!$('failures')`)
-		p.evalString(`fill($('outcomes'))`)
+		p.pollUntil(`!$('failures') && !$('outcomes').innerText`)
 	}
 
 	// A second save does not end the watch on the first.

@@ -164,10 +164,19 @@ function editKey(key, notice) {
   scope.addEventListener('change', updateReads)
   updateReads()
   role.toggleAttribute('data-autofocus', !!key)
+
+  // As in "confman key add", a reader without namespaces of its own gets those of its other grants.
+  const granted = () => role.value === 'reader' ? [...new Set(splitList(`${proposes.value} ${approves.value}`))] : []
+  const namespacesField = field('Allowed namespaces', namespaces, text => validatePatterns(text, !granted().length))
+  const updateNamespaces = () => {
+    namespacesField.hidden = namespaces.disabled = scope.value === 'all'
+    namespaces.dispatchEvent(new Event('input'))
+  }
+  for (const control of [role, scope, proposes, approves]) control.addEventListener('input', updateNamespaces)
+  updateNamespaces()
   const body = [
     notice, !key && field('API key name', name, validateName), field('Role', role), field('Scope', scope),
-    showWhen(scope, 'some', field('Allowed namespaces', namespaces, text => validatePatterns(text, true)), namespaces),
-    readsField, field('May propose changes to', proposes, validatePatterns),
+    namespacesField, readsField, field('May propose changes to', proposes, validatePatterns),
     field('May propose and approve changes to', approves, validatePatterns), expiry.element,
   ]
   const open = () => openDialog({
@@ -177,7 +186,8 @@ function editKey(key, notice) {
       const isLimited = scope.value === 'some'
       reviewKey(key, key?.name ?? name.value.trim(), {
         role: role.value, principal: key?.principal, notAfter: expiry.value,
-        namespaces: isLimited ? splitList(namespaces.value) : null, reads: isLimited ? optionalList(reads) : undefined,
+        namespaces: isLimited ? optionalList(namespaces) ?? granted() : null,
+        reads: isLimited || key && !key.namespaces ? optionalList(reads) : undefined,
         proposes: optionalList(proposes), approves: optionalList(approves),
       }, open)
     },

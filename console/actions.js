@@ -11,7 +11,7 @@ import {button, callout, field, icon, revisionLink, openDialog, closeDialog, can
   toast} from './components.js'
 import {state, canEdit, canWrite, whyNotEditable, getDraft, setDraft, watchUser, href, viewHref, go} from './state.js'
 import {isValidNamespace, recipientsKey, rollbackComment, spellOverride} from './services.js'
-import {ago, remaining, count, linkify, mono} from './format.js'
+import {ago, remaining, count, linkify, listKeys, mono} from './format.js'
 import {h} from './dom.js'
 
 export const namespaceInput = (value = '') =>
@@ -190,9 +190,9 @@ export async function restoreLastGood(layer) {
   const prefix = canWrite(namespace) ? rollbackComment : 'Restore the last good settings: ' // no proposal may start so
   return reviewBatch(namespace, {
     title: ['Restore the last good settings of ', mono(namespace)],
-    input: {comment: prefix + why},
+    input: {comment: prefix + why, skipsRollout: !!layer.refused},
     request: await lastGoodRequest(layer),
-    isRecovery: true,
+    isRecovery: canWrite(namespace),
     isDirect: true,
     isPermanent: true, // a revert would store the bad values again
   })
@@ -201,7 +201,7 @@ export async function restoreLastGood(layer) {
 /** Returns the differences of a layer from the last good settings of any group, each from the oldest. */
 async function pendingRows(ns) {
   const layers = (await loadRollouts({namespace: ns})).items.map(group => layerOf(group, ns))
-  const revisions = new Set(layers.filter(({goodAt, changes}) => goodAt && changes).map(({goodAt}) => goodAt))
+  const revisions = new Set(layers.map(({goodAt}) => goodAt).filter(Boolean))
   const rows = new Map()
   for (const goodAt of [...revisions].sort((a, b) => b - a)) {
     for (const row of await getAll(configPath(ns), {diff: `${ns}@${goodAt}`, consistent: true})) rows.set(row.key, row)
@@ -222,11 +222,17 @@ export async function deliverNow(ns, notes) {
   }
   const restate = entry => entry ? {value: entry.value, type: entry.type} : {delete: true}
   const request = batchRequest(ns, rows.map(({key, to}) => [key, restate(to)]))
+  const reverts = state.reverts
+    .filter(({namespace, keys}) => namespace === ns && rows.some(({key}) => keys.includes(key)))
   const changed = callout('warning', 'These settings changed during your review. Check them again.')
   review({
     title: ['Deliver the pending changes of ', mono(ns)], ns, rows, verb: 'Deliver now',
     delivers: Number(/\d+/.exec(etag)), isDirect: true, isPermanent: true,
-    notes: [notes, h('p.muted', 'These changes are stored, but have not reached every instance.')],
+    notes: [
+      notes, h('p.muted', 'These changes are stored, but have not reached every instance.'),
+      reverts.map(({keys, revertsAt}) =>
+        callout('info', 'The change to ', mono(listKeys(keys)), ' still reverts in ', remaining(revertsAt), '.')),
+    ],
     request: {...request, headers: {'If-Match': etag}},
     onConflict: () => deliverNow(ns, changed),
   })

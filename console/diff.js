@@ -106,6 +106,7 @@ export function formatJSON(text) {
 }
 
 const isShort = text => text === null || text.length <= 32 && !text.includes('\n')
+const shortValue = text => text ? markInvisible(text) : h('span.invisible', {'data-label': 'empty'})
 const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : entry.value
 
 /**
@@ -121,11 +122,12 @@ export function diff(from, to, {isWhole = false} = {}) {
     h('span.muted', ` ${typeName(oldType ?? 'another type')} → ${typeName(newType)}`)
   if (isShort(old) && isShort(now) || to?.isSummary) {
     return h('span.inline-diff',
-      old === null ? h('span.muted', 'new ') : [h('del', markInvisible(old || '""')), h('span.muted', ' → ')],
-      now === null ? h('span.error', 'deleted') : h('ins', markInvisible(now || '""')), retyped)
+      old === null ? h('span.muted', 'new ') : [h('del', shortValue(old)), h('span.muted', ' → ')],
+      now === null ? h('span.error', 'deleted') : h('ins', shortValue(now)), retyped)
   }
 
-  if ([from, to].every(entry => !entry || entry.type === 'json') && !old?.includes('\n') && !now?.includes('\n')) {
+  const isFlatJSON = [from, to].every(entry => !entry || entry.type === 'json' && !entry.value.includes('\n'))
+  if (isFlatJSON && !isWhole) { // formatting would hide a change of whitespace
     old &&= formatJSON(old)
     now &&= formatJSON(now)
   }
@@ -139,15 +141,9 @@ export function diff(from, to, {isWhole = false} = {}) {
     if (!isSame) hunks.push(changedLines(hunk, isSingleLine))
     else hunks.push(isWhole ? contextLines(texts) : unchangedLines(texts, start === 0, end === script.length))
   }
-  const lines = hunks.flat(), limit = 2000, rest = lines.slice(limit)
+  const lines = hunks.flat(), limit = isWhole ? Infinity : 2000
   return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit),
-    rest.length > 0 && (isWhole ? joinLines(rest) : h('span', `⋯ ${count(rest.length, 'more line')}`)), retyped)
-}
-
-/** Renders the lines of a diff as one element, because thousands take seconds to lay out. */
-function joinLines(lines) {
-  const signs = {DEL: '− ', INS: '+ ', SPAN: '  '}
-  return h('span', markInvisible(lines.map(line => signs[line.tagName] + line.textContent).join('\n'), false, false))
+    lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
 }
 
 /** Reports whether either side of a change may be a password. */

@@ -7,7 +7,7 @@ import {isConfigEvent, renameCounterpart} from './store.js'
 import {quiet, batchRequest, previewWrite, get, getEntry, getEntries, ifMissing, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
-import {on, canEdit, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
+import {on, tabStorage, canEdit, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
 import {isSealed} from './services.js'
 import {ago, count, mono} from './format.js'
 import {$, h, patch, sleep} from './dom.js'
@@ -33,6 +33,7 @@ function confirmDiscard(ns) {
     actions: [cancelButton(), submitButton('Discard', {kind: 'primary danger'})],
     onSubmit() {
       closeDialog()
+      forgetChoice(ns)
       setDrafts(ns, edits.map(({key}) => [key, null]))
     },
   })
@@ -81,7 +82,12 @@ export async function followRename(ns, key) {
 const inputs = new Map() // each namespace's comment and duration, which survive closing the review
 on('drafts', () => { for (const ns of inputs.keys()) if (!listDrafts(ns).length) inputs.delete(ns) })
 
-/** Proposes a comment for the review of a namespace's drafts, unless the user has entered one. */
+// An admin's choice to propose must not get lost while the drafts survive, or they would be saved. It
+// therefore lasts until they are sent or discarded.
+const choiceKey = ns => 'proposes ' + ns
+const forgetChoice = ns => delete tabStorage[choiceKey(ns)]
+
+/** Suggests a comment for the review of a namespace's drafts, unless the user has entered one. */
 export const suggestComment = (ns, comment) => inputs.get(ns)?.comment || inputs.set(ns, {...inputs.get(ns), comment})
 
 /**
@@ -108,13 +114,14 @@ export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
     return reviewDrafts(ns, {consistent, notes: [...notes, note]})
   }
 
-  if (!inputs.has(ns)) inputs.set(ns, {})
+  const input = Object.assign(inputs.get(ns) ?? {}, {isProposal: tabStorage[choiceKey(ns)] === 'true'})
+  inputs.set(ns, input)
   const request = batchRequest(ns, edits.map(({key, value, type, isSecret, base}) =>
     [key, {value, type, ...isSecret && {seal: true}, ifRevision: base?.revision ?? 0}]))
   const warnings = await dryRun(ns, request)
   if (hasMovedOn()) return
   review({
-    title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input: inputs.get(ns),
+    title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input,
     rows: edits.map(edit =>
       ({key: edit.key, from: edit.base, to: edit.isSecret ? secretSummary(edit.value, edit.type) : edit})),
     notes: [
@@ -123,8 +130,10 @@ export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
       edits.length > 1 && h('p.muted', `${count(edits.length, 'setting')} will change in one revision.`),
     ],
     onConflict: () => reviewDrafts(ns, {consistent: true}),
+    onChoice() { tabStorage[choiceKey(ns)] = String(input.isProposal) },
     onCommit() {
       inputs.delete(ns)
+      forgetChoice(ns)
       setDrafts(ns, edits.filter(({key, value}) => getDraft(ns, key)?.value === value).map(({key}) => [key, null]))
     },
   })

@@ -12,8 +12,7 @@ const maxSeconds = 30 * 86400
 export function durationPicker(initial = '', onChange, isProposal) {
   let enteredAt
   const input = h('input', {
-    value: initial, placeholder: '30 min, until 18:00', 'aria-label': 'Custom duration', autocomplete: 'off',
-    oninput,
+    value: initial, 'aria-label': 'Custom duration', autocomplete: 'off', oninput,
   })
   const presets = ['', '15 min', '1 h']
     .map(text => button(text || 'Permanent', () => { input.value = text; oninput() }))
@@ -43,6 +42,7 @@ export function durationPicker(initial = '', onChange, isProposal) {
 
   function update() {
     enteredAt = new Date()
+    input.placeholder = isProposal() ? '30 min, 2 h' : '30 min, until 18:00'
     const when = () => isProposal() ? exactDuration(seconds()) + ' after the approval'
       : deadline(new Date(Date.now() + seconds() * 1000))
     note.textContent = picker.error || (seconds() && 'Reverts automatically ' + when())

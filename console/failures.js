@@ -7,7 +7,7 @@ import {isConfigEvent, ignoreOutage} from './store.js'
 import {quiet, configPath, send, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
 import {button} from './components.js'
 import {state, on, emit, canEdit, canWrite} from './state.js'
-import {recipientsKey} from './services.js'
+import {recipientsKey, rollbackComment} from './services.js'
 import {ago} from './format.js'
 import {h, coalesce} from './dom.js'
 
@@ -16,8 +16,10 @@ import {h, coalesce} from './dom.js'
 const changesSetting = event => isConfigEvent(event) && event.key !== recipientsKey
 
 /** Returns the change that one of some events belongs to. */
-const changeOf = ({revision, actor, timestamp}, events) =>
-  ({revision, actor, timestamp, keys: events.filter(event => event.revision === revision).map(({key}) => key).sort()})
+const changeOf = ({revision, actor, timestamp, comment}, events) => ({
+  revision, actor, timestamp, comment,
+  keys: events.filter(event => event.revision === revision).map(({key}) => key).sort(),
+})
 
 const firstChanges = new Map() // by namespace@revision
 
@@ -138,7 +140,8 @@ function latestChangeLine({layers}) {
   if (!latest) return null
   const {layer, change} = latest, isListed = changesOf(layer).some(({revision}) => revision === change.revision)
   return !isListed && h('p.latest', 'Latest change: revision ',
-    describeChange(layer.namespace, change, layers.length > 1), ' ', ago(change.timestamp), '.')
+    describeChange(layer.namespace, change, layers.length > 1), ' ', ago(change.timestamp),
+    change.comment.startsWith(rollbackComment) && ', as a rollback', '.')
 }
 
 /** Renders the changes that may have to do with a failure. @param {Verdict} failure */
@@ -209,15 +212,30 @@ function deliverOffer({namespace}, namesNamespace) {
     {kind: 'small', 'aria-label': full, title: 'Review the pending changes, and skip their rollout'})
 }
 
-/** Returns the layers of a failure that the user can try to restore. @param {Verdict} failure */
-export const restorableLayers = failure => !mayBlameChange(failure) ? []
-  : blamedLayers(failure).filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
+/**
+ * Returns the layers of a failure that the user can try to restore. A change that skipped its rollout
+ * counts as good, so the settings from before it take the place of those.
+ * @param {Verdict} failure
+ */
+export function restorableLayers(failure) {
+  const refusing = failure.layers.filter(({refused}) => refused?.length)
+    .map(({namespace, refused}) => ({namespace, refused, goodAt: refused[0].revision - 1}))
+  const blamed = mayBlameChange(failure) ? blamedLayers(failure) : refusing
+  return blamed.filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
+}
+
+/** @param {Verdict} failure */
+export const restoreOffers = failure =>
+  restorableLayers(failure).map(layer => restoreOffer(layer, blamedLayers(failure).length > 1))
+
+/** Offers to deliver the changes that a pause or an outage holds up. @param {Verdict} failure */
+function deliverOffers(failure) {
+  const isPending = ({namespace, changes = []}) => changes.length > 0 && state.namespaces.has(namespace)
+  const pending = failure.state === 'failed' ? [] : failure.layers.filter(isPending)
+  return pending.map(layer => canWrite(layer.namespace) ? deliverOffer(layer, pending.length > 1)
+    : h('p.hint', `An admin of ${layer.namespace} can deliver its changes immediately.`))
+}
 
 /** Renders a row with what the user can do about a failure, and more actions. @param {Verdict} failure */
-export function failureActions(failure, ...actions) {
-  const isHeldUp = failure.state !== 'failed' && needsAttention(failure)
-  const pending = isHeldUp ? failure.layers.filter(({changes}) => changes?.length) : []
-  return h('div.row',
-    pending.filter(({namespace}) => canWrite(namespace)).map(layer => deliverOffer(layer, pending.length > 1)),
-    restorableLayers(failure).map(layer => restoreOffer(layer, blamedLayers(failure).length > 1)), actions)
-}
+export const failureActions = (failure, ...actions) =>
+  h('div.row', deliverOffers(failure), restoreOffers(failure), actions)

@@ -55,9 +55,14 @@ setInterval(() => {
   for (const element of document.querySelectorAll('time')) element.textContent = timeFormats.get(element)()
 }, 10e3)
 
-// Matches invisible characters, except inside emoji sequences and CRLF line endings.
-const invisible =
-  String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f])(?!\r\n)[[\p{Cc}\p{Cf}\p{Z}]--[ \t\n]]`
+// Matches invisible characters, except for a CRLF line ending and those that emoji are made of.
+const harmless = [
+  String.raw`\r\n`,
+  String.raw`(?<=[\p{Extended_Pictographic}\p{Emoji_Modifier}]\ufe0f?)[\u200d\ufe0f]`,
+  String.raw`(?<=[\d#*])\ufe0f\u20e3`, // a keycap
+  String.raw`(?<=\u{1f3f4}[\u{e0061}-\u{e007a}]{0,5})[\u{e0061}-\u{e007a}\u{e007f}]`, // the flag of a region
+].join('|')
+const invisible = String.raw`(?!${harmless})[[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}]--[ \t\n]]`
 
 const maxLabels = 100 // in one text; thousands take seconds to lay out
 

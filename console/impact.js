@@ -1,7 +1,7 @@
 // The part of a review that describes what happens to running applications, and offers to skip the
 // rollout.
 
-import {pollFailures, failuresIn, failureActions, failureConclusion, suspectLines} from './failures.js'
+import {pollFailures, failuresIn, failureConclusion, restoreOffers, suspectLines} from './failures.js'
 import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
   reasonLines} from './verdict.js'
 import {loadInstances, describeImpact, isRolling, layerOf, listNames, restarts} from './programs.js'
@@ -51,9 +51,12 @@ const describeSkipped = ({mayRollBack = false}) => ({
 
 /** Links to the last revision of a layer that every group has passed, unless that is the latest. */
 function restoreAdvice(ns, groups) {
-  const behind = groups.map(group => layerOf(group, ns)).filter(({changes, goodAt}) => changes?.length && goodAt)
-  const revision = Math.min(...behind.map(({goodAt}) => goodAt))
-  return behind.length > 0 && canWrite(ns) && h('p', 'To drop earlier changes that are in the way, open ',
+  const layers = groups.map(group => layerOf(group, ns)).filter(({goodAt}) => goodAt)
+  const revision = Math.min(...layers.map(({goodAt}) => goodAt))
+  const isBehind = layers.some(({changes, target}) => changes?.length || target > revision)
+  if (!isBehind) return null
+  if (!canWrite(ns)) return h('p', 'Earlier changes are in the way. Their undo must be approved like this first.')
+  return h('p', 'To drop earlier changes that are in the way, open ',
     revisionLink(ns, revision), ', select ', h('b', 'Restore all'), ', and skip that rollout too.')
 }
 
@@ -61,9 +64,11 @@ const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
+const speaksAgainstChange = ({state, cause}) => state === 'failed' || ['lost', 'instance-failed'].includes(cause)
+
 /** That of an outage is short, so that the diff and the offer to skip the rollout fit on a phone. */
-const describeFailure = failure => callout(failureTone(failure), h('p', failureConclusion(failure)),
-  !failure.outage && suspectLines(failure), failureActions(failure),
+const describeFailure = (failure, offersRestore) => callout(failureTone(failure), h('p', failureConclusion(failure)),
+  !failure.outage && suspectLines(failure), offersRestore && h('div.row', restoreOffers(failure)),
   disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`,
     failure.outage && suspectLines(failure), reasonLines(failure)))
 
@@ -126,7 +131,8 @@ const describeUnknown = isUnlisted => h('p.hint.warning',
  * open, and when isProposal changes. finish returns the instances from before the save.
  * @param {import('./review.js').Plan} plan
  */
-export function rolloutSection({ns, rows = [], request, isRecovery, delivers}, input, {onSkip, isSaving, isProposal}) {
+export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
+  const {ns, rows = [], request, isRecovery, isApproval, delivers} = plan
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const urgent = h('div'), last = h('div')
   const skip = skipOffer(ns, {
@@ -182,10 +188,11 @@ export function rolloutSection({ns, rows = [], request, isRecovery, delivers}, i
   function draw() {
     if (!rows.length) return
     const standing = failuresIn(ns), isUnknown = isListUnknown || isPreviewUnknown
-    const isOpen = group => group.state === 'in-progress' && !isInOutage(group) &&
-      group.layers.some(layer => changesOf(layer).length)
-    patch(failures, !isRecovery && !delivers &&
-      [standing.map(describeFailure), before.groups.filter(isOpen).map(describeOpenRollout)])
+    const open = before.groups.filter(group => group.state === 'in-progress' && !isInOutage(group) &&
+      group.layers.some(layer => changesOf(layer).length))
+    const describe = failure => describeFailure(failure, !isApproval)
+    if (delivers) patch(failures, standing.filter(speaksAgainstChange).map(describe))
+    else if (!isRecovery) patch(failures, standing.map(describe), open.map(describeOpenRollout))
     drawImpact(isUnknown)
     skip.draw(before, preview, isUnknown)
     skip.element.hidden ||= isProposal()

@@ -7,6 +7,7 @@ import {tally, isAwaited} from './rollout.js'
 import {isConfigEvent} from './store.js'
 import {button, changeLink, toast, lastingToast, toastDuration} from './components.js'
 import {on, emit, canEdit} from './state.js'
+import {rollbackComment} from './services.js'
 import {count} from './format.js'
 import {$, h, fill, patch, sleep} from './dom.js'
 
@@ -15,6 +16,7 @@ import {$, h, fill, patch, sleep} from './dom.js'
  * @property {string} ns
  * @property {number} revision
  * @property {string[]} keys
+ * @property {boolean} isDelivery  whether it only skipped the rollout of the changes up to revision
  * @property {any} before   the result of loadInstances before the save
  * @property {any} summary  starts each message about its progress
  */
@@ -101,22 +103,24 @@ function assess({ns, revision, before}, now) {
  * restored, as in the notice.
  * @param {SavedChange} change
  */
-function recoveryOffer({ns, revision, keys}, goodAt) {
+function recoveryOffer({ns, revision, keys, isDelivery}, goodAt) {
   if (!canEdit(ns)) return null
   const blamed = failuresIn(ns).flatMap(restorableLayers).find(({namespace}) => namespace === ns)
   const layer = blamed ?? (goodAt && {namespace: ns, goodAt, failed: [{revision, keys}]})
-  return layer ? restoreOffer(layer, false) : button('Undo', () => emit('undo', {namespace: ns, revision}),
+  if (layer) return restoreOffer(layer, false)
+  return !isDelivery && button('Undo', () => emit('undo', {namespace: ns, revision}),
     {kind: 'small', icon: 'undo', 'aria-label': `Undo failed revision ${revision}`})
 }
 
 /**
  * Tells the author that a change has failed. If it is still stored, the message lasts only until one of
- * its keys changes again.
+ * its keys changes again, or its namespace is rolled back.
  * @param {SavedChange} change
  */
 async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
-  const {ns, revision, keys} = change
-  const failed = ['Revision ', changeLink(ns, revision), ` of ${ns} failed`], why = `${plainReason(reason)}.`
+  const {ns, revision, keys, isDelivery} = change, why = `${plainReason(reason)}.`
+  const failed = isDelivery ? `The delivery to ${ns} failed`
+    : ['Revision ', changeLink(ns, revision), ` of ${ns} failed`]
   if (rolledBackIn) {
     pollFailures()
     const outcome = [', and was rolled back in ', changeLink(ns, rolledBackIn), '.']
@@ -129,9 +133,9 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
   const element = lastingToast(h('p', h('b', failed, ', and was not rolled back.'), ' ', why), offer)
   const draw = () => element.isConnected ? patch(offer, recoveryOffer(change, goodAt)) : shown.abort()
   const written = new Set(keys)
-  const replaces = event =>
-    event.namespace === ns && event.revision > revision && isConfigEvent(event) && written.has(event.key)
-  on('changes', events => events.some(replaces) && element.remove(), shown.signal)
+  const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
+    (written.has(event.key) || event.comment.startsWith(rollbackComment))
+  on('changes', events => events.some(isRemedy) && element.remove(), shown.signal)
   on('failures', draw, shown.signal)
   await pollFailures()
 }

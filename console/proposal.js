@@ -5,35 +5,60 @@ import {awaitsUser, proposalBadge} from './proposals.js'
 import {review, serverWarning} from './review.js'
 import {pollFailures} from './failures.js'
 import {statusLink} from './status.js'
+import {plainReason, stateBadge} from './verdict.js'
 import {loadInstances, describeImpact} from './programs.js'
 import {notesOf, settingName} from './secrets.js'
-import {loadLive, loadProposals, ignoreOutage, isProposalEvent} from './store.js'
+import {loadLive, loadProposals, ignoreOutage, isConfigEvent, isProposalEvent} from './store.js'
 import {quiet, send, get, getAll, ifMissing} from './api.js'
 import {diff} from './diff.js'
-import {button, linkButton, badge, callout, changeLink, codeBlock, emptyState, icon, pageHeader,
+import {button, linkButton, badge, callout, changeLink, codeBlock, emptyState, icon, lastingToast, pageHeader,
   productionBadge} from './components.js'
-import {state, on, canApprove, watchUser, href, proposalHref, viewHref} from './state.js'
-import {affectsRecipients, isSealed, recipientsKey, recipientsLast, typeOf} from './services.js'
-import {ago, exactDuration, linkify, listKeys, mono, typeName} from './format.js'
+import {state, on, emit, canApprove, watchUser, href, proposalHref, viewHref} from './state.js'
+import {affectsRecipients, isSealed, recipientsKey, recipientsLast, rollbackComment, spellOverride, typeOf,
+  variableName} from './services.js'
+import {ago, exactDuration, linkify, listKeys, markInvisible, mono, typeName} from './format.js'
 import {h, fill, patch, coalesce} from './dom.js'
 
 /** @typedef {import('./state.js').Proposal} Proposal */
 
+const maxDiffLines = 10000 // of one proposal; more take seconds to lay out
+
+const countLines = ({from, to}) => [from, to].reduce((n, entry) => n + (entry?.value.split('\n').length ?? 0), 0)
+
+/** Renders both values whole, without comparing their lines. */
+function plainDiff({from, to}) {
+  const side = (tag, entry) => entry && h(tag, isSealed(entry.value) ? '(secret)' : markInvisible(entry.value))
+  return h('div.diff', !to && h('span.error', 'deleted'), side('del', from), side('ins', to))
+}
+
 /** A label can be forged, so a secret never counts as unchanged. */
-function renderChange({from, to}) {
-  if (!isSealed(to?.value)) return diff(from, to, {isWhole: true})
+function secretChange({from, to}) {
   const what = !from ? 'New secret' : isSealed(from.value) ? 'New value of a secret' : 'Becomes a secret'
-  return h('span.secret', icon('lock'), what, typeOf(to) !== 'string' && ` (${typeName(typeOf(to))})`)
+  return h('span.secret', icon('lock'), what)
+}
+
+/** @param {Proposal} proposal */
+function changeRows({namespace, changes}) {
+  let lines = 0
+  return changes.toSorted(recipientsLast).map(change => {
+    const {key, from, to} = change, isSecret = isSealed(to?.value)
+    if (!isSecret) lines += countLines(change)
+    const isCompared = !isSecret && lines <= maxDiffLines
+    const showsType = to && (from ? !isCompared && typeOf(from) !== typeOf(to) : typeOf(to) !== 'string')
+    return h('div.diff-row',
+      h('span.key', settingName(namespace, key), showsType && [' ', badge(typeName(typeOf(to)))]),
+      isSecret ? secretChange(change) : isCompared ? diff(from, to, {isWhole: true}) : plainDiff(change))
+  })
 }
 
 /** Renders all that an approval would do. @param {Proposal} proposal */
-function describeChanges({namespace, changes = [], encrypts, revert}) {
-  const exposed = changes.filter(({from, to}) => isSealed(from?.value) && to && !isSealed(to.value))
+function describeChanges(proposal) {
+  const {changes = [], encrypts, revert} = proposal
+  const secrets = new Set(changes.filter(({from}) => isSealed(from?.value)).map(({key}) => variableName(key)))
+  const exposed = changes.filter(({key, to}) => to && !isSealed(to.value) && secrets.has(variableName(key)))
   const warn = (...text) => callout('warning', text)
   return [
-    changes.length > 0 && h('div.diff-list.whole', {role: 'group', 'aria-label': 'Changes'},
-      changes.toSorted(recipientsLast)
-        .map(change => h('div.diff-row', h('span.key', settingName(namespace, change.key)), renderChange(change)))),
+    changes.length > 0 && h('div.diff-list.whole', {role: 'group', 'aria-label': 'Changes'}, changeRows(proposal)),
     revert && warn(`It reverts automatically ${exactDuration(parseInt(revert))} after the approval.`),
     encrypts && warn('Plaintext becomes a secret, which validation rules do not check: ', mono(encrypts.join(', '))),
     exposed.length > 0 && warn('A secret becomes plaintext: ', mono(exposed.map(({key}) => key).join(', '))),
@@ -42,16 +67,22 @@ function describeChanges({namespace, changes = [], encrypts, revert}) {
   ]
 }
 
+/** Replaces the review of a proposal that someone else has closed meanwhile with its page. */
+function showClosed(id) {
+  emit('reload')
+  lastingToast(`Someone else had already approved or rejected proposal ${id}.`)
+}
+
 /** @param {Proposal} proposal */
 async function approve(proposal) {
-  const {id, namespace: ns, actor, changes} = proposal, hasMovedOn = watchUser()
+  const {id, namespace: ns, actor, createdAt, comment, changes} = proposal, hasMovedOn = watchUser()
   const request = {method: 'POST', path: `/proposals/${id}/approve`}
   const {body} = await send({...request, query: {'dry-run': true}}, quiet)
   if (hasMovedOn()) return
   review({
     title: [`Approve proposal ${id} to `, mono(ns)], ns, request, verb: 'Approve', isApproval: true, isPermanent: true,
-    rows: changes, changes: describeChanges(proposal),
-    notes: [h('p', 'Proposed by ', h('b', actor), '.'), notesOf(body).map(serverWarning)],
+    rows: changes, changes: describeChanges(proposal), noun: 'approval', onMissing: () => showClosed(id),
+    notes: [byline('Proposed', actor, createdAt, comment), notesOf(body).map(serverWarning)],
   })
 }
 
@@ -60,6 +91,7 @@ const reject = ({id, namespace: ns, keys}) => review({
   title: [`Reject proposal ${id} to `, mono(ns)], ns, verb: 'Reject', isDestructive: true,
   notes: h('p', 'This discards the proposed values of ', mono(listKeys(keys)), '. No setting changes.'),
   request: {method: 'DELETE', path: '/proposals/' + id}, confirmation: 'Rejected proposal ' + id,
+  noun: 'rejection', onMissing: () => showClosed(id),
 })
 
 /** Tells the user why they cannot approve a proposal, and what to do instead. @param {Proposal} proposal */
@@ -100,7 +132,7 @@ function openPage(proposal, applications) {
   ]
 }
 
-/** Returns the events that opened, applied and closed a proposal, as far as the user can read them. */
+/** Returns the events that opened, applied, closed and rolled back a proposal, if the user can read them. */
 async function loadEvents(id, signal) {
   const options = {signal, quiet: true}, isOwn = event => event.proposal === id
   const query = {each: 1, 'omit-values': true}
@@ -110,20 +142,27 @@ async function loadEvents(id, signal) {
   })
   const opened = first.find(isOwn)
   if (!opened) return {}
-  const later = (await getAll('/audit/' + opened.namespace, {...query, since: id}, options)).filter(isOwn)
-  return {opened, applied: later.find(({approvedBy}) => approvedBy), closed: later.find(isProposalEvent)}
+  const path = '/audit/' + opened.namespace
+  const later = (await getAll(path, {...query, since: id}, options)).filter(isOwn)
+  const applied = later.find(({approvedBy}) => approvedBy)
+  const since = applied ? await getAll(path, {key: applied.key, since: applied.revision, ...query}, options) : []
+  const next = since.findLast(isConfigEvent), rollback = next?.comment.startsWith(rollbackComment) && next
+  return {opened, applied, rollback, closed: later.find(isProposalEvent)}
 }
 
+const reasonOf = ({comment}) => spellOverride(comment).slice(rollbackComment.length)
+
 /** Renders what the audit log says of a proposal that is no longer open. */
-async function closedPage(id, signal) {
-  const {opened, applied, closed} = await loadEvents(id, signal)
+function closedPage(id, {opened = null, applied = null, closed = null, rollback = null}) {
   if (!closed) {
     return emptyState('inbox', `Proposal ${id} is not open`,
       h('p', 'Check the link, and your access to its namespace.'), linkButton('All proposals', viewHref('proposals')))
   }
   const ns = opened.namespace, outcome = applied ? 'Approved' : 'Rejected'
   return [
-    header(id, ns, badge(outcome, applied && 'success')),
+    header(id, ns, badge(outcome, applied && !rollback && 'success'), rollback && stateBadge('rolled-back')),
+    rollback && callout('warning', h('b', 'This change was rolled back'), ' in ', changeLink(ns, rollback.revision),
+      `, because ${plainReason(reasonOf(rollback))}.`),
     h('div.card.form', byline('Proposed', opened.actor, opened.timestamp, opened.comment),
       byline(outcome, closed.actor, closed.timestamp, closed.comment),
       applied && h('div.row', h('p', 'Saved as ', changeLink(ns, applied.revision), '.'),
@@ -136,11 +175,11 @@ export async function proposalView({args: [text]}, signal) {
   const id = /^[1-9]\d{0,14}$/.test(text) ? Number(text) : 0
   if (!id) return {title: 'Invalid link', content: emptyState('alert', `"${text}" is not a valid proposal ID`)}
   const page = h('div.page'), applications = h('section.stack', {id: 'reach'})
-  let proposal
+  let proposal, ns
 
   const listInstances = coalesce(async () => {
-    const ns = proposal?.namespace, instances = ns && await loadInstances(ns).catch(ignoreOutage)
-    if (!ns) return
+    if (!proposal) return
+    const instances = await loadInstances(ns).catch(ignoreOutage)
     const impact = instances ? describeImpact(instances) || 'No application is reporting that it uses this namespace.'
       : 'Cannot tell which applications use this namespace.'
     patch(applications, h('div.row', h('h2', 'Applications'), statusLink(ns)), h('p.hint', impact))
@@ -153,11 +192,13 @@ export async function proposalView({args: [text]}, signal) {
     const response = isOpen && await get('/proposals/' + id, {}, {signal}).catch(ifMissing(null))
     const next = response ? response.body : null
     if (next && proposal && next.outdated === proposal.outdated) return // nothing else about it can change
+    const events = next ? {} : await loadEvents(id, signal)
     proposal = next
-    fill(page, proposal ? openPage(proposal, applications) : await closedPage(id, signal))
+    ns = (proposal ?? events.opened)?.namespace
+    fill(page, proposal ? openPage(proposal, applications) : closedPage(id, events))
     listInstances()
   }
-  const isRelevant = event => event.proposal === id || proposal && affectsRecipients(proposal.namespace, event)
+  const isRelevant = event => event.proposal === id || ns && affectsRecipients(ns, event)
   await loadLive(signal, isRelevant, load)
   on('failures', listInstances, signal)
   on('route', pollFailures, signal) // other pages poll only the instances that have failed

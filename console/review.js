@@ -7,7 +7,7 @@ import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, previewWrite, get, findNote, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
-import {button, callout, field, changeLink, openDialog, closeDialog, cancelButton, submitButton,
+import {button, callout, disclosure, field, changeLink, openDialog, closeDialog, cancelButton, submitButton,
   toast, lastingToast} from './components.js'
 import {state, on, canPropose, canWrite, watchUser, proposalHref, go} from './state.js'
 import {isSealed, isProduction, recipientsLast} from './services.js'
@@ -27,6 +27,7 @@ import {$, h, fill, patch, isTouch, sleep} from './dom.js'
  * @property {any} [notes]             content above the diff
  * @property {any} [refusal]           explains why the change cannot be saved here
  * @property {string} [verb]           the label of the Save button
+ * @property {string} [noun]           what a message about a lost response calls the write
  * @property {string} [confirmation]   what the toast says instead of the revision
  * @property {boolean} [isDestructive]
  * @property {boolean} [isWide]        by default, if there are rows
@@ -38,10 +39,12 @@ import {$, h, fill, patch, isTouch, sleep} from './dom.js'
  * @property {{comment?: string, duration?: string, isProposal?: boolean, skipsRollout?: boolean}} [input]
  *   the form's content, kept current; skipsRollout is kept only for the review that follows a conflict
  * @property {string} [idPrefix]       of the correlation ID
+ * @property {Function} [onChoice]     called when an admin has changed input.isProposal
  * @property {Function} [onBack]      returns to the form that the review replaced
  * @property {Function} [onCommit]     called as soon as the write is known to be saved or proposed
  * @property {Function} [onSaved]      called with the response and the request once the views show a save
  * @property {Function} [onConflict]   called after a 412
+ * @property {Function} [onMissing]    called after a 404
  */
 
 export const serverWarning = note => callout('warning', `Warning: ${note}.`)
@@ -107,12 +110,14 @@ export function review(plan) {
     duration.update()
     rollout.refresh()
     remember()
+    plan.onChoice?.()
   })
 
   const exposed = !plan.changes && !plan.delivers && rows.find(exposesSecret)
   const update = () => {
-    patch(save, isProposal() ? 'Propose' : isProduction(ns) ? `${verb} in production` : verb)
+    patch(save, isProposal() ? 'Propose' : isProduction(ns) && !plan.confirmation ? `${verb} in production` : verb)
     patch(notSaved, isProposal() && 'Nothing changes until someone else approves it.')
+    if (choice) choice.control.toggleAttribute('disabled', isSaving)
     save.disabled = isSaving || !!exposed || !!plan.refusal || state.health.status === 'not-ready'
   }
   updateSave = update
@@ -170,6 +175,10 @@ export function review(plan) {
         input.skipsRollout = sent.query.now
         return plan.onConflict()
       }
+      if (error.status === 404 && plan.onMissing) return plan.onMissing()
+      if (error.status === 409 && sent.query.now && isOpen()) {
+        return report(['Cannot skip the rollout. Nothing was changed.', disclosure('conflict', error.detail)])
+      }
       return report(error.detail + (error.outcome === 'unknown' ? '' : '. Nothing was changed.'))
     }
 
@@ -203,7 +212,7 @@ async function showSaved({ns, rows = [], confirmation, delivers}, sent, {revisio
   }
   if (!isChange) return
   const keys = rows.map(({key}) => key)
-  trackRollout({ns, revision: delivers ?? revision, keys, summary, before: await instances})
+  trackRollout({ns, revision: delivers ?? revision, isDelivery: !!delivers, keys, summary, before: await instances})
 }
 
 /**
@@ -211,7 +220,8 @@ async function showSaved({ns, rows = [], confirmation, delivers}, sent, {revisio
  * the outcome, and there is no body.
  * @param {Plan} plan
  */
-async function commit({ns = '', idPrefix = 'console-', delivers}, request, report) {
+async function commit({ns = '', idPrefix = 'console-', noun = 'change', delivers}, request, report) {
+  const subject = request.query.propose ? 'proposal' : noun
   const id = idPrefix + [...crypto.getRandomValues(new Uint32Array(4))].map(n => n.toString(36)).join('')
   const findRevision = async () => {
     const query = {consistent: true, correlationId: id}
@@ -238,15 +248,16 @@ async function commit({ns = '', idPrefix = 'console-', delivers}, request, repor
   }
 
   // The audit log is conclusive once the request's deadline has passed.
-  report(`${failure.detail}. Checking whether the change was saved…`)
+  report(`${failure.detail}. Checking whether the ${subject} was saved…`)
   await sleep(1000 * (failure.retryAfter || 6))
   for (const end = Date.now() + 120e3; Date.now() < end; await sleep(2000)) {
     const revision = await findRevision().catch(() => undefined)
     if (revision) return {revision}
-    if (revision === null) throw Object.assign(failure, {detail: 'The change was not saved. It is safe to try again.'})
+    if (revision !== null) continue
+    throw Object.assign(failure, {detail: `The ${subject} was not saved. It is safe to try again.`})
   }
   throw Object.assign(failure, {
-    detail: 'Could not determine whether the change was saved. Check the history before you try again.',
+    detail: `Could not determine whether the ${subject} was saved. Check the history before you try again.`,
   })
 }
 

@@ -6,7 +6,7 @@ import {listNames, withDistinctNames} from './programs.js'
 import {sharingRulesIn} from './secrets.js'
 import {getAll, getEntries, getList} from './api.js'
 import {callout, codeBlock, openDialog, submitButton} from './components.js'
-import {viewHref} from './state.js'
+import {state, proposalHref, viewHref} from './state.js'
 import {namesNamespace} from './services.js'
 import {count, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
@@ -55,9 +55,13 @@ async function remainingSteps({name, principal}, others) {
         : ' has a public key, and may still be a recipient', '. Remove them, and re-encrypt the secrets.'),
       codeBlock(`confman unshare '*' ${shellWord(recipient)}`, 'unshare command for ' + recipient))
   }
+  const proposals = state.proposals.filter(({actor}) => actor === principal)
+  const proposalLink = ({id}, i) => [i > 0 && ', ', h('a', {href: proposalHref(id)}, id)]
   const rotatable = issued.filter(({issuer}) => !issuer)
   return [
     ...instances,
+    proposals.length > 0 &&
+      h('li', h('p', `These proposals by ${principal} can still be approved: `, proposals.map(proposalLink), '.')),
     ...[...recipients].map(unshare),
     recipients.size > 0 &&
       h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),

@@ -17,8 +17,8 @@ export function sharingRuleOf(ns, key) {
 
 export const splitPublicKeys = list => list?.split(/[\s,]+/).filter(Boolean) ?? []
 
-/** Reports whether a value is an encrypted secret. */
-export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
+/** Reports whether a value is an encrypted secret, exactly as isEncrypted in secret.go does. */
+export const isSealed = value => /^[ \t\r\n]*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 
 const unarmor = secret => atob(secret.replace(/-----[A-Z ]+-----|\s/g, ''))
 

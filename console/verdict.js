@@ -62,8 +62,9 @@ export const isDown = ({size, cause}) => size === 0 || cause === 'down'
 const causes = {
   'all-lost': ['The change may have stopped every instance.', true],
   'instance-failed': ['One instance fails with settings that the others run.', true],
+  down: ['No instance is up.', false],
   lost: ['An instance was lost. Start or restart one to continue.', true],
-  'unrelated-failure': ['The change is not the cause. The rollout resumes once the instance recovers.', false],
+  'unrelated-failure': ['An instance fails without the change too. The rollout resumes once it recovers.', false],
   'slow-start': ['The change is not the cause. An instance needs more time to start.', false],
   'not-tried': ['An instance could not try the change.', false],
   'none-healthy': ['No instance passes its health check.', true],
@@ -78,13 +79,14 @@ const causes = {
 export const plainReason = text => text
   .replace(/-probe failed: ([^;]*)/, (_, why) => `health check failed (${why.replace('HTTP status', 'HTTP')})`)
   .replace('-probe', 'health check')
+  .replace('a write with -now', 'a change that skipped its rollout')
   .replace(/^health/, 'Health')
 
 const changedKeys = ({layers}) => layers.flatMap(changesOf).flatMap(({keys}) => keys)
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
 function meaningOf(verdict) {
-  const {cause, kept, size, layers} = verdict, hasChanges = layers.some(layer => changesOf(layer).length)
+  const {state, cause, kept, size, layers} = verdict, hasChanges = layers.some(layer => changesOf(layer).length)
   const refused = layers.flatMap(layer => layer.refused ?? []).flatMap(({keys}) => keys)
   if (refused.length) {
     return [`An instance cannot run the change to ${listKeys(refused, 2)}. Undo it, and skip the rollout again.`, false]
@@ -97,17 +99,16 @@ function meaningOf(verdict) {
     const keys = changedKeys(verdict)
     return [`The change${keys.length ? ' to ' + listKeys(keys, 2) : ''} was not rolled back. Fix or undo it.`, true]
   }
-  return causes[cause] ?? [hasChanges ? 'A change may be the cause.' : 'An instance needs attention.', true]
+  const isOnTrial = state === 'in-progress' // during an outage, so it may be the cure
+  return causes[cause] ?? [hasChanges ? 'A change may be the cause.' : 'An instance needs attention.', !isOnTrial]
 }
 
 /** Describes an outage, and what it means for any change. @param {Verdict} verdict */
 function describeOutage(verdict) {
-  const {state, cause, command} = verdict, keys = changedKeys(verdict)
+  const {state, command} = verdict, keys = changedKeys(verdict)
   const outage = `No instance of ${command} ${isDown(verdict) ? 'is up' : 'passes its health check'}.`
   if (state === 'failed') return `${outage} ${meaningOf(verdict)[0]}`
-  if (!keys.length) return outage
-  const acquittal = cause === 'unrelated-failure' ? 'is not the cause, but ' : ''
-  return `${outage} The change to ${listKeys(keys, 2)} ${acquittal}has not been rolled out.`
+  return keys.length ? `${outage} The change to ${listKeys(keys, 2)} has not been rolled out.` : outage
 }
 
 export const conclusionOf = verdict => verdict.outage ? describeOutage(verdict) : meaningOf(verdict)[0]
