@@ -126,12 +126,10 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
     const outcome = [', and was rolled back in ', changeLink(ns, rolledBackIn), '.']
     return lastingToast(h('p', h('b', failed, outcome), ' ', why))
   }
-  if (replacedIn) {
-    return lastingToast(h('p', h('b', failed, '.'), ` ${why} Revision ${replacedIn} has changed its settings again.`))
-  }
   const offer = h('div.row'), shown = new AbortController()
-  const element = lastingToast(h('p', h('b', failed, ', and was not rolled back.'), ' ', why), offer)
-  const draw = () => element.isConnected ? patch(offer, recoveryOffer(change, goodAt)) : shown.abort()
+  const element = lastingToast(h('p', h('b', failed, ', and was not rolled back.'), ' ', why,
+    replacedIn && ` Revision ${replacedIn} has changed its settings again.`), offer)
+  const draw = () => element.isConnected ? patch(offer, !replacedIn && recoveryOffer(change, goodAt)) : shown.abort()
   const written = new Set(keys)
   const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
     (written.has(event.key) || event.comment.startsWith(rollbackComment))
