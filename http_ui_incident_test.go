@@ -276,6 +276,17 @@ func TestConsoleServiceDown(t *testing.T) {
 	p.visit("#/-/applications/" + ns)
 	p.waitText("SWITCH has not been rolled out", ".rollout")
 	p.checkView("service that is down")
+
+	// A new leader lists no groups yet, which does not mean that nothing is pending.
+	p.evalString(`{
+		const fetch = window.realFetch = window.fetch, headers = {'Confman-Node': 'node1'}
+		window.fetch = async (url, init) =>
+			url.includes('rollouts?') ? Response.json({items: [], known: false}, {headers}) : fetch(url, init)
+	}; ''`)
+	p.click("Deliver now")
+	p.waitText("Try again", "#toast")
+	p.evalString(`window.fetch = window.realFetch, ''`)
+
 	p.click("Deliver now")
 	p.click("Deliver now in production")
 	p.waitText("Delivering", "#toast")

@@ -6,7 +6,7 @@ import {changesOf} from './verdict.js'
 import {loadRollouts, layerOf} from './programs.js'
 import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
-import {quiet, configPath, batchRequest, send, get, getAll} from './api.js'
+import {quiet, configPath, batchRequest, send, get, getAll, problem} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton,
   toast} from './components.js'
 import {state, canEdit, canWrite, whyNotEditable, getDraft, setDraft, watchUser, href, viewHref, go} from './state.js'
@@ -187,7 +187,8 @@ export function restore(ref, keys) {
 /** @param {import('./verdict.js').Layer} layer */
 export async function restoreLastGood(layer) {
   const {namespace} = layer, why = `revision ${changesOf(layer)[0].revision} failed`
-  const prefix = canWrite(namespace) ? rollbackComment : 'Restore the last good settings: ' // no proposal may start so
+  // The server refuses a proposal whose comment marks it as a rollback.
+  const prefix = canWrite(namespace) ? rollbackComment : 'Restore the last good settings: '
   return reviewBatch(namespace, {
     title: ['Restore the last good settings of ', mono(namespace)],
     input: {comment: prefix + why, skipsRollout: !!layer.refused},
@@ -198,9 +199,11 @@ export async function restoreLastGood(layer) {
   })
 }
 
-/** Returns the differences of a layer from the last good settings of any group, each from the oldest. */
+/** Returns the keys of a layer that any group has yet to pass, each with its oldest good value. */
 async function pendingRows(ns) {
-  const layers = (await loadRollouts({namespace: ns})).items.map(group => layerOf(group, ns))
+  const {items, known} = await loadRollouts({namespace: ns})
+  if (!known) throw problem({detail: 'Cannot tell yet which changes are pending. Try again in a few seconds'})
+  const layers = items.map(group => layerOf(group, ns))
   const revisions = new Set(layers.map(({goodAt}) => goodAt).filter(Boolean))
   const rows = new Map()
   for (const goodAt of [...revisions].sort((a, b) => b - a)) {

@@ -128,7 +128,7 @@ export const batchRequest = (ns, changes) =>
   ({method: 'POST', path: '/batch/' + ns, body: {changes: Object.fromEntries(changes)}})
 
 /**
- * Does a dry run of a write to ns. For a user who cannot write there, it is that of a proposal.
+ * Does a dry run of a write to ns. If the user cannot write there, it previews a proposal.
  * @type {(ns: string, request: Request, options?: Options) => ReturnType<typeof send>}
  */
 export const previewWrite = (ns, request, options) =>

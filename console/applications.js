@@ -127,7 +127,7 @@ export async function applicationsView(route, signal) {
     if (stoppedOf(groups) !== stoppedOf(instances.groups)) pollFailures() // so that the notice agrees
     draw()
     patch(warning,
-      next.known === false && groups.length > 0 && callout('warning', 'Waiting for news of the rollouts.'),
+      next.known === false && groups.length > 0 && callout('warning', 'Waiting for the status of the rollouts.'),
       next.unreadNodes &&
         callout('warning', `Instances connected to ${next.unreadNodes.join(', ')} could not be listed.`))
   }

@@ -99,7 +99,7 @@ export function undeliveredKeys(ns) {
 /** Returns the leader's last rollback in a namespace, if that is at most an hour old. */
 export const lastRollbackIn = ns => state.rollouts.rollbacks.findLast(({namespace}) => namespace === ns)
 
-/** Returns where a failure is. That of an outage is the last layer, which is usually the service's own. */
+/** Returns the namespaces of a failure. For an outage, that is the last layer: usually the service's own. */
 export function namespacesOf(failure) {
   const layers = failure.outage ? failure.layers.slice(-1) : concernedLayers(failure)
   return layers.map(({namespace}) => namespace)

@@ -55,7 +55,7 @@ setInterval(() => {
   for (const element of document.querySelectorAll('time')) element.textContent = timeFormats.get(element)()
 }, 10e3)
 
-// Matches invisible characters, except for a CRLF line ending and those that emoji are made of.
+// The invisible characters that need no label: a CRLF line ending, and the parts of emoji.
 const harmless = [
   String.raw`\r\n`,
   String.raw`(?<=[\p{Extended_Pictographic}\p{Emoji_Modifier}]\ufe0f?)[\u200d\ufe0f]`,

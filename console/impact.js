@@ -55,7 +55,7 @@ function restoreAdvice(ns, groups) {
   const revision = Math.min(...layers.map(({goodAt}) => goodAt))
   const isBehind = layers.some(({changes, target}) => changes?.length || target > revision)
   if (!isBehind) return null
-  if (!canWrite(ns)) return h('p', 'Earlier changes are in the way. Their undo must be approved like this first.')
+  if (!canWrite(ns)) return h('p', 'First approve an undo of the earlier changes, and skip that rollout too.')
   return h('p', 'To drop earlier changes that are in the way, open ',
     revisionLink(ns, revision), ', select ', h('b', 'Restore all'), ', and skip that rollout too.')
 }
@@ -66,7 +66,7 @@ const describeOpenRollout = group => callout('info',
 
 const speaksAgainstChange = ({state, cause}) => state === 'failed' || ['lost', 'instance-failed'].includes(cause)
 
-/** That of an outage is short, so that the diff and the offer to skip the rollout fit on a phone. */
+/** Renders a failure. An outage is kept short, so that the diff and the offer to skip fit on a phone. */
 const describeFailure = (failure, offersRestore) => callout(failureTone(failure), h('p', failureConclusion(failure)),
   !failure.outage && suspectLines(failure), offersRestore && h('div.row', restoreOffers(failure)),
   disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`,

@@ -150,7 +150,7 @@ export async function sharingView(route, signal) {
   }
   loadReaders()
 
-  // The same goes for the last use of each API key, which their list includes.
+  // Listing API keys also asks every node, so the page does not wait for that either.
   const access = isUnrestrictedAdmin() && h('div.stack', h('p.muted', 'Loading…'))
   async function loadAccess() {
     try {

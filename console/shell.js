@@ -13,7 +13,7 @@ import {$, h, patch, lazy} from './dom.js'
 const {showHelp} = lazy('./help.js')
 const {restoreLastGood, undo, deliverNow} = lazy('./actions.js')
 
-/** Renders the link to the proposals, for a user who has to do with any. */
+/** Renders the link to the proposals, if the user has a grant for them or one is open. */
 function proposalsLink(isCurrent) {
   const hasGrant = grantsOf(state.me).some(({role}) => ['proposer', 'approver'].includes(role))
   if (!hasGrant && !state.proposals.length && !isCurrent) return null
