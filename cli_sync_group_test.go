@@ -600,6 +600,31 @@ func TestSyncRollingOverrideBesideChange(t *testing.T) {
 	}
 }
 
+// TestSyncRollingOverrideBesidePassedChange checks that an override leaves a change that another object has
+// passed, if it overtakes the leader's response to that.
+func TestSyncRollingOverrideBesidePassedChange(t *testing.T) {
+	t.Parallel()
+	for _, isSick := range []bool{false, true} {
+		pairTest(t, func(w, other *groupWorld) {
+			other.write(shopLayer, "M", "2")
+			other.waitFor(rolloutComplete)
+			if isSick {
+				w.isSick = true
+				w.tick()
+				w.nextPass = time.Now()
+			}
+			w.override("SWITCH", "on")
+			for range 60 {
+				w.step()
+				if data := w.api.data(other.reader.object.object); data["M"] != "2" {
+					t.Fatalf("the other object has returned to %q", data)
+				}
+			}
+			w.wantEverywhere(kubeData{"A": "1", "C": "1", "SWITCH": "on"})
+		})
+	}
+}
+
 // TestSyncRollingCrashingOverrideBesideChange checks that a good change to another object is not blamed.
 func TestSyncRollingCrashingOverrideBesideChange(t *testing.T) {
 	t.Parallel()

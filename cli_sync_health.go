@@ -18,6 +18,9 @@ func (s *syncer) publish(o *syncedObject, endsTurn bool) {
 	o.watcher.publish(o.statusReports())
 	if m := o.member; m != nil {
 		m.status = s.memberStatus(o)
+		if m.status.Health == healthOK && !o.isWithheld() {
+			m.wasHealthy = true
+		}
 		m.link.publish(m.status, m.latest, endsTurn)
 	}
 }
