@@ -320,6 +320,42 @@ func TestSyncRollingChangeDuringRecovery(t *testing.T) {
 	}
 }
 
+// TestSyncRollingCatchUp checks that an object which catches up with its last good settings is not blamed
+// for another's change. It lags if the leader passes a change just after a new process has joined.
+func TestSyncRollingCatchUp(t *testing.T) {
+	t.Parallel()
+	for seconds := range 4 {
+		groupsTest(t, twoObjects, []string{webPath, dbPath}, func(w *groupWorld) {
+			other := w.all[1]
+			earlier := other.stored
+			other.write(shopLayer, "M", "2")
+			other.waitFor(rolloutComplete)
+			w.write(shopLayer, "A", "crash")
+			w.spend(time.Duration(seconds) * time.Second)
+			other.leader.Good = earlier
+			w.startProcess()
+			other.leader.Good = other.stored
+
+			w.await("a rollback", func() bool { return w.rollbacks > 0 })
+			other.waitFor(rolloutComplete)
+			w.spend(time.Minute)
+			w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+		})
+	}
+}
+
+// TestSyncRollingFailedCatchUp checks that an object gives up last good settings that no longer work.
+func TestSyncRollingFailedCatchUp(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{webPath}, func(w *groupWorld) {
+		w.spend(time.Minute)
+		w.write(shopLayer, "A", "crash")
+		w.leader.Good = w.stored
+		w.waitFor(rolloutFailed)
+		w.wantEverywhere(kubeData{"A": "1", "C": "1"})
+	})
+}
+
 // TestSyncRollingRefusal checks that a change which is never written is rolled back too.
 func TestSyncRollingRefusal(t *testing.T) {
 	t.Parallel()
