@@ -823,6 +823,22 @@ func TestSyncRollingCommand(t *testing.T) {
 	svc.stopSync()
 }
 
+// spendUntilNews lets time go by until the status of an object changes, or for at most a minute.
+func (w *groupWorld) spendUntilNews() {
+	news := func() (text string) {
+		for _, o := range w.sync.objects {
+			status := o.member.status
+			text += fmt.Sprintln(status.Health, status.Running, status.Outcome, status.Forced)
+		}
+		return text
+	}
+	before := news()
+	deadline := time.Now().Add(time.Minute)
+	for news() == before && time.Now().Before(deadline) {
+		w.step()
+	}
+}
+
 // TestSyncRollingRandomSchedules checks, against the containers, that the leader passes no value that
 // crashes them, that only -now deletes pods, and that every pod ends up with the stored settings.
 func TestSyncRollingRandomSchedules(t *testing.T) {
@@ -854,7 +870,14 @@ func TestSyncRollingRandomSchedules(t *testing.T) {
 					w.sync.log.printf("(sync is killed)")
 					w.startProcess()
 				}
-				w.spend(time.Second << random.IntN(7))
+				if random.IntN(2) == 0 {
+					w.spend(time.Second << random.IntN(7))
+				} else { // the next action races with the leader's response
+					for range 1 + random.IntN(3) {
+						w.spendUntilNews()
+					}
+					w.spend(time.Duration(random.IntN(3)) * time.Second)
+				}
 				if good := g.dataOf(g.leader.Good); slices.Contains(slices.Collect(maps.Values(good)), "crash") {
 					t.Fatalf("%q has passed", good)
 				}
