@@ -204,6 +204,13 @@ func TestConsoleFailedDelivery(t *testing.T) {
 	// The way back covers the whole delivery, and skips its rollout.
 	p.waitText("Restore the last good settings", "#outcomes")
 	p.checkView("failed delivery")
+	// An offer from before the delivery looks the same, but does not skip, so a poll must replace it.
+	p.evalString(`import('./console/failures.js').then(({restoreOffer}) => {
+		const layer = {namespace: 'common', goodAt: 3, changes: [{revision: 4, keys: ['LEVEL']}]}
+		query('#outcomes .row').replaceChildren(restoreOffer(layer, false))
+		return ''
+	})`)
+	p.pollUntil(`!!query('#outcomes .row button')`)
 	p.evalString(`query('#outcomes .row button').click(), ''`)
 	p.waitText("LEVEL bad → 1", ".diff-list")
 	p.waitFor(`query('#skip input').checked`)

@@ -202,8 +202,10 @@ export function restoreOffer(layer, namesNamespace) {
   const label = 'Restore the last good settings', full = `${label} of ${namespace}`
   if (obstacle === null) return null
   if (obstacle) return h('p', `The last good settings of ${namespace} cannot be restored: ${obstacle}.`)
+  // patch keeps an element that looks the same, with its handler, so an attribute tells the offers apart.
+  const subject = JSON.stringify([!!layer.refused, changesOf(layer).map(({revision}) => revision)])
   return button(namesNamespace ? full : label, () => emit('restore', layer),
-    {kind: 'small', 'aria-label': full, title: `As of revision ${goodAt}`})
+    {kind: 'small', 'aria-label': full, title: `As of revision ${goodAt}`, 'data-subject': subject})
 }
 
 function deliverOffer({namespace}, namesNamespace) {

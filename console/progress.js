@@ -134,8 +134,12 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
   const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
     (written.has(event.key) || event.comment.startsWith(rollbackComment))
   on('changes', events => events.some(isRemedy) && element.remove(), shown.signal)
-  on('failures', draw, shown.signal)
-  await pollFailures()
+  try {
+    await pollFailures() // an earlier poll may have a verdict from before the failure
+  } finally {
+    on('failures', draw, shown.signal)
+    draw()
+  }
 }
 
 let newest // the revision whose progress the toast shows
