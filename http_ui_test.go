@@ -719,14 +719,23 @@ func TestConsoleLockedOut(t *testing.T) {
 		}
 	}
 
-	// The group is locked out between the review and the save.
+	// The group is locked out while the save is under way. Until then, the review would notice.
 	review("2")
 	p.waitText("not rolled back", "#forecast")
+	p.evalString(`(realFetch => {
+		window.gate = Promise.withResolvers()
+		window.fetch = async (url, init) => {
+			if (new Headers(init?.headers).has('X-Correlation-Id')) await gate.promise
+			return realFetch(url, init)
+		}
+	})(fetch), ''`)
+	p.click("Save")
+	p.waitFor(`$('save').disabled`)
 	if resp, err := do("DELETE", n.url+"/api/v1/keys/old", adminKey, ""); err != nil || resp.status != http.StatusNoContent {
 		t.Fatalf("revoking the API key: got %v, %v", resp, err)
 	}
 	p.waitFor(instances + `.then(({lockedOut}) => lockedOut.length === 1)`)
-	p.click("Save")
+	p.evalString(`gate.resolve(), ''`)
 	p.waitSaved()
 	p.waitFor(`/Saved as @\d+\./.test($('toast').innerText)`) // its first report of progress
 	checkLacks("toast", `Gone|instance`)
