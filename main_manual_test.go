@@ -524,6 +524,8 @@ func TestManualClientStart(t *testing.T) {
 	c.deleteAPIKey("shop")
 	client.awaitFailure("after its API key was revoked")
 	startManualClient(t, c, older, key).awaitFailure("with a revoked API key and a cache")
+	schemeless := &cluster{nodes: []*node{{url: c.nodes[0].api}}}
+	startManualClient(t, schemeless, older, readerKey).awaitFailure("with an address that lacks a scheme, and a cache")
 
 	// The first node misses the last write.
 	c.leader().put(t, "shop", "number", "2")
