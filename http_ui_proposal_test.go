@@ -283,7 +283,7 @@ func TestConsoleProposalPage(t *testing.T) {
 	p.allowErrors("400", "404")
 	for _, id := range []string{"1", "999999"} {
 		p.visit(proposalPage(id))
-		p.waitText("is not open", "#main")
+		p.waitText("proposal "+id, "#main .empty")
 	}
 }
 

@@ -155,7 +155,7 @@ const reasonOf = ({comment}) => spellOverride(comment).slice(rollbackComment.len
 /** Renders what the audit log says of a proposal that is no longer open. */
 function closedPage(id, {opened = null, applied = null, closed = null, rollback = null}) {
   if (!closed) {
-    return emptyState('inbox', `Proposal ${id} is not open`,
+    return emptyState('inbox', `Cannot find proposal ${id}`,
       h('p', 'Check the link, and your access to its namespace.'), linkButton('All proposals', viewHref('proposals')))
   }
   const ns = opened.namespace, outcome = applied ? 'Approved' : 'Rejected'
