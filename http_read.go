@@ -156,7 +156,7 @@ func (c *request) checkStaleness(fresh freshness) error {
 	ms, limit := fresh.stalenessMs(), int64(c.s.cfg.Cluster.MaxStaleness)
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
 	if fresh.level == boundedRead && (ms < 0 || ms > limit) {
-		return errStaleRead.errorf("cannot guarantee data newer than %v; the cluster may have lost quorum. "+
+		return errStaleRead.errorf("cannot guarantee data newer than %v; the cluster may have lost quorum, or the node is overloaded. "+
 			"Use another node; over HTTP, ?stale accepts older data", time.Duration(limit)*time.Millisecond)
 	}
 	return nil
