@@ -90,11 +90,18 @@ func (g *rolloutGroup) expireCrash(now time.Time) {
 
 // isInOutage reports whether the group is down, or has failing probes and no healthy member.
 func (g *rolloutGroup) isInOutage() bool {
-	return g.IsDown || g.find(isOutOfService) != nil && g.find(isHealthy) == nil
+	return g.IsDown || g.find(isOutOfService) != nil && g.find(isInService) == nil
 }
 
-// isOutOfService reports whether a member is failing, or was until its turn and has had no verdict since.
+// isInService reports whether a member is healthy, or was until an override and has had no verdict since.
+func isInService(m *groupMember) bool {
+	isRestarting := m.Health == healthTrying && m.Forced && m.hasStarted
+	return isHealthy(m) || isRestarting && !m.WasFailing
+}
+
+// isOutOfService reports whether a member is failing, or was until a turn or an override and has had no
+// verdict since.
 func isOutOfService(m *groupMember) bool {
-	isRetrying := m.Health == healthTrying && m.WasFailing && (m.OnTrial || m.Outcome == trialReturning)
+	isRetrying := m.Health == healthTrying && m.WasFailing && (m.OnTrial || m.Forced || m.Outcome == trialReturning)
 	return (isFailing(m) || isRetrying) && !m.Serving
 }

@@ -193,6 +193,20 @@ var outageTests = []decisionTest{
 		r.play("a", func(m *rigMember, _ int64) { m.Serving = true })
 		r.check(!r.isInOutage(), "none for an object with a ready pod")
 	}},
+	{"an outage lasts until an instance passes with an override", "a", func(r *rig) {
+		r.ail("a")
+		r.play("ab", restartForced) // b is new
+		r.check(r.isInOutage(), "an outage during the restart")
+		r.pass("a")
+		r.check(!r.isInOutage(), "none after it has passed")
+	}},
+	{"an override that restarts a healthy instance and a failing one is no outage", "ab", func(r *rig) {
+		r.ail("a")
+		r.play("ab", restartForced)
+		r.check(!r.isInOutage(), "no outage during the restart")
+		r.ail("b")
+		r.check(r.isInOutage(), "an outage once both have failed")
+	}},
 	{"an outage outlasts a leader, and ends after an hour of silence", "a", func(r *rig) {
 		r.leave("a", exitFailed)
 		r.changeLeader()
@@ -391,4 +405,12 @@ func TestRejectionIsLogged(t *testing.T) {
 	if others := slices.Concat(n.failureEvents(t, "rolled-back"), n.failureEvents(t, "only-reads")); len(others) > 0 {
 		t.Errorf("got %+v, want no event", others)
 	}
+}
+
+// restartForced makes an instance report that it is starting with an override.
+func restartForced(m *rigMember, now int64) {
+	m.TurnAt = now
+	m.WasFailing = m.Health == healthFailing
+	m.Forced = true
+	m.Health = healthTrying
 }
