@@ -272,6 +272,9 @@ func TestConsoleProposalPage(t *testing.T) {
 	p.waitText("Approved by ops@test", ".form")
 	p.waitFor(`!$('dialog').open && !!$('outcomes').innerText`)
 
+	later := n.put(t, ns, "CACHE", "off").Revision
+	p.waitText(fmt.Sprint("@", later), ".form")
+
 	// Another API key of the author cannot approve, and a reader can do nothing.
 	twin := s.cluster.putAPIKey("ana-laptop", `{"role":"admin","principal":"ANA"}`)
 	p = s.openSignedIn(n, twin, proposalPage(large))

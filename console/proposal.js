@@ -132,7 +132,7 @@ function openPage(proposal, applications) {
   ]
 }
 
-/** Returns the events that opened, applied, closed and rolled back a proposal, if the user can read them. */
+/** Returns the events that opened, applied, closed and overwrote a proposal, if the user can read them. */
 async function loadEvents(id, signal) {
   const options = {signal, quiet: true}, isOwn = event => event.proposal === id
   const query = {each: 1, 'omit-values': true}
@@ -146,19 +146,19 @@ async function loadEvents(id, signal) {
   const later = (await getAll(path, {...query, since: id}, options)).filter(isOwn)
   const applied = later.find(({approvedBy}) => approvedBy)
   const since = applied ? await getAll(path, {key: applied.key, since: applied.revision, ...query}, options) : []
-  const next = since.findLast(isConfigEvent), rollback = next?.comment.startsWith(rollbackComment) && next
-  return {opened, applied, rollback, closed: later.find(isProposalEvent)}
+  return {opened, applied, next: since.findLast(isConfigEvent), closed: later.find(isProposalEvent)}
 }
 
 const reasonOf = ({comment}) => spellOverride(comment).slice(rollbackComment.length)
 
 /** Renders what the audit log says of a proposal that is no longer open. */
-function closedPage(id, {opened = null, applied = null, closed = null, rollback = null}) {
+function closedPage(id, {opened = null, applied = null, closed = null, next = null}) {
   if (!closed) {
     return emptyState('inbox', `Cannot find proposal ${id}`,
       h('p', 'Check the link, and your access to its namespace.'), linkButton('All proposals', viewHref('proposals')))
   }
   const ns = opened.namespace, outcome = applied ? 'Approved' : 'Rejected'
+  const rollback = next?.comment.startsWith(rollbackComment) && next
   return [
     header(id, ns, badge(outcome, applied && !rollback && 'success'), rollback && stateBadge('rolled-back')),
     rollback && callout('warning', h('b', 'This change was rolled back'), ' in ', changeLink(ns, rollback.revision),
@@ -166,7 +166,10 @@ function closedPage(id, {opened = null, applied = null, closed = null, rollback 
     h('div.card.form', byline('Proposed', opened.actor, opened.timestamp, opened.comment),
       byline(outcome, closed.actor, closed.timestamp, closed.comment),
       applied && h('div.row', h('p', 'Saved as ', changeLink(ns, applied.revision), '.'),
-        linkButton('Applications', viewHref('applications', ns), {kind: 'small'}))),
+        linkButton('Applications', viewHref('applications', ns), {kind: 'small'})),
+      next && !rollback &&
+        byline([mono(next.key), ' was changed again in ', changeLink(ns, next.revision)],
+          next.actor, next.timestamp, spellOverride(next.comment))),
   ]
 }
 
