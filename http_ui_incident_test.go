@@ -145,6 +145,12 @@ func TestConsoleDeliverNow(t *testing.T) {
 	p.visit("#/" + ns)
 	p.pollUntil(`[...document.querySelectorAll('tr.setting')].filter(e => e.innerText.includes('Not rolled out')).length === 2`)
 	p.checkView("settings that are held up")
+	p.visit("#/" + ns + "/LEVEL")
+	p.waitText("Not rolled out", "#panel")
+	p.checkView("setting that is held up")
+	p.visit("#/-/service/shop")
+	p.waitText("Not rolled out", `[data-cell="`+ns+`/LEVEL"]`)
+	p.checkView("service with settings that are held up")
 
 	reader := b.openSignedIn(n, n.addKey(t, "bo", "reader", ns), "#/-/applications/"+ns)
 	reader.waitText("has not been rolled out", ".rollout")
@@ -219,6 +225,42 @@ func TestConsoleFailedDelivery(t *testing.T) {
 	writeFile(t, database, "")
 	p.pollUntil(`!$('failures') && !$('outcomes').innerText`)
 	billing.waitForNote("1")
+}
+
+// TestConsoleDeliverAfterRejection saves a kill switch in an outage, while a rejected value is still stored.
+func TestConsoleDeliverAfterRejection(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop", "LEVEL", "1")
+	database := filepath.Join(t.TempDir(), "database")
+	writeFile(t, database, "")
+	startRolling(t, n.addKey(t, "shop", "reader", "shop"), n, "-probe", "test -e "+database, "shop")
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
+	n.put(t, "shop", "LEVEL", "bad")
+	n.waitForRollout(t, "shop", rolloutFailed, 1)
+	os.Remove(database)
+	p := b.openOnPhone(n, adminKey, "#/-/applications/shop")
+	p.waitText("1 failing", ".rollout")
+	n.put(t, "shop", "SWITCH", "on")
+	n.waitForRollout(t, "shop", rolloutPaused, 1)
+
+	// The review warns about the rejected value, and leads to a restore that spares the kill switch.
+	p.waitText("SWITCH", ".conclusion")
+	p.click("Deliver now")
+	p.waitText("LEVEL failed", "#failed")
+	p.waitText("Restore the last good settings", "#failed")
+	p.checkView("delivery of a rejected value")
+	p.click("Restore the last good settings")
+	p.waitText("LEVEL bad → 1", ".diff-list")
+	p.confirm()
+	checkValues(t, n, "shop", map[string]string{"LEVEL": "1", "SWITCH": "on"})
+
+	p.pollUntil(`!!$('failures') && !$('failures').innerText.includes('LEVEL failed')`)
+	p.click("Deliver now")
+	p.waitText("SWITCH new on", ".diff-list")
+	p.click("Deliver now")
+	p.waitText("Delivering", "#toast")
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
 }
 
 // TestConsoleDeliverQueued delivers a shared layer, one of whose changes waits behind another group's rollout.

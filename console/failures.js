@@ -5,7 +5,7 @@ import {changeLines, changesOf, concernedLayers, conclusionOf, describeChange, m
 import {loadRollouts, layerOf, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
 import {quiet, configPath, send, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
-import {button} from './components.js'
+import {badge, button} from './components.js'
 import {state, on, emit, canEdit, canWrite} from './state.js'
 import {recipientsKey, rollbackComment} from './services.js'
 import {ago} from './format.js'
@@ -51,7 +51,7 @@ function failuresOfReports(reports) {
 }
 
 /** @param {Verdict} failure */
-const blamedLayers = ({layers}) => layers.filter(layer => changesOf(layer).length)
+const changedLayers = ({layers}) => layers.filter(layer => changesOf(layer).length)
 
 /**
  * Polls the rollouts and the instances of all namespaces. Every node is asked, so this can be slow.
@@ -91,10 +91,23 @@ on('status', () => state.health.isSilent && emit('failures')) // a poll would ta
 export const failuresIn = ns => state.failures.filter(({namespaces}) => namespaces.includes(ns))
 
 /** Returns the keys of a namespace whose changes are stored, but are held up by a failure. */
-export function undeliveredKeys(ns) {
+function undeliveredKeys(ns) {
   const layers = state.rollouts.items.filter(needsAttention).map(group => layerOf(group, ns))
   return new Set(layers.flatMap(layer => layer?.changes ?? []).flatMap(({keys}) => keys))
 }
+
+/** Returns a function that reports whether a key is one of those. onChange is called when they change. */
+export function watchUndelivered(ns, signal, onChange) {
+  let keys = undeliveredKeys(ns)
+  on('failures', () => {
+    const before = keys
+    keys = undeliveredKeys(ns)
+    if (String([...before]) !== String([...keys])) onChange()
+  }, signal)
+  return key => keys.has(key)
+}
+
+export const undeliveredBadge = () => badge('Not rolled out', 'warning')
 
 /** Returns the leader's last rollback in a namespace, if that is at most an hour old. */
 export const lastRollbackIn = ns => state.rollouts.rollbacks.findLast(({namespace}) => namespace === ns)
@@ -222,13 +235,15 @@ function deliverOffer({namespace}, namesNamespace) {
 export function restorableLayers(failure) {
   const refusing = failure.layers.filter(({refused}) => refused?.length)
     .map(({namespace, refused}) => ({namespace, refused, goodAt: refused[0].revision - 1}))
-  const blamed = mayBlameChange(failure) ? blamedLayers(failure) : refusing
-  return blamed.filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
+  const failedEarlier = failure.layers.filter(({blamed}) => blamed?.length && failure.state !== 'failed')
+    .map(({namespace, blamed, goodAt}) => ({namespace, failed: blamed, goodAt}))
+  const suspects = mayBlameChange(failure) ? changedLayers(failure) : refusing.length ? refusing : failedEarlier
+  return suspects.filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
 }
 
 /** @param {Verdict} failure */
 export const restoreOffers = failure =>
-  restorableLayers(failure).map(layer => restoreOffer(layer, blamedLayers(failure).length > 1))
+  restorableLayers(failure).map(layer => restoreOffer(layer, changedLayers(failure).length > 1))
 
 /** Offers to deliver the changes that a pause or an outage holds up. @param {Verdict} failure */
 function deliverOffers(failure) {

@@ -2,7 +2,7 @@
 // rollout.
 
 import {pollFailures, failuresIn, failureConclusion, restoreOffers, suspectLines} from './failures.js'
-import {changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
+import {blamedKeys, changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
   reasonLines} from './verdict.js'
 import {loadInstances, describeImpact, isRolling, layerOf, listNames, restarts} from './programs.js'
 import {isAwaited} from './rollout.js'
@@ -64,7 +64,8 @@ const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
-const speaksAgainstChange = ({state, cause}) => state === 'failed' || ['lost', 'instance-failed'].includes(cause)
+const speaksAgainstChange = failure =>
+  failure.state === 'failed' || ['lost', 'instance-failed'].includes(failure.cause) || blamedKeys(failure).length > 0
 
 /** Renders a failure. An outage is kept short, so that the diff and the offer to skip fit on a phone. */
 const describeFailure = (failure, offersRestore) => callout(failureTone(failure), h('p', failureConclusion(failure)),

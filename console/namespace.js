@@ -3,7 +3,7 @@
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader,
   compareHref, rollbackLine, statusLine} from './tables.js'
 import {openProposals} from './proposals.js'
-import {undeliveredKeys} from './failures.js'
+import {undeliveredBadge, watchUndelivered} from './failures.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
@@ -62,7 +62,8 @@ export async function namespaceView(route, signal) {
 
   const ref = refOf(route), isEditable = !when && canEdit(ns), isSelectable = !when && canEditSome()
   const selected = new Set()
-  let shownKeys = [], changedSince = new Set(), undelivered = new Set(), recipients = null
+  let shownKeys = [], changedSince = new Set(), recipients = null
+  const isUndelivered = when ? () => false : watchUndelivered(ns, signal, () => draw())
   const filter = filterField('Filter by key or value', () => draw())
   const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span')
   const selection = h('div'), header = h('div'), banner = h('div'), sharingRules = h('section.stack', {id: 'rules'})
@@ -74,7 +75,7 @@ export async function namespaceView(route, signal) {
       const entry = list.entries.get(path), draft = isEditable && getDraft(ns, path)
       return JSON.stringify([
         path, label, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path),
-        changedSince.has(path), undelivered.has(path), readersOf(entry),
+        changedSince.has(path), isUndelivered(path), readersOf(entry),
       ])
     },
     renderRow(row) {
@@ -116,7 +117,7 @@ export async function namespaceView(route, signal) {
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
         isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
         readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(),
-        undelivered.has(key) && badge('Not rolled out', 'warning'),
+        isUndelivered(key) && undeliveredBadge(),
         changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }
@@ -196,14 +197,6 @@ export async function namespaceView(route, signal) {
   const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
   on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
   on('drafts', draw, signal)
-  if (!when) {
-    undelivered = undeliveredKeys(ns)
-    on('failures', () => {
-      const before = undelivered
-      undelivered = undeliveredKeys(ns)
-      if (String([...before]) !== String([...undelivered])) draw()
-    }, signal)
-  }
   drawHeader()
   draw()
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)

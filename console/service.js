@@ -2,6 +2,7 @@
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs, statusLine} from './tables.js'
 import {openProposals} from './proposals.js'
+import {undeliveredBadge, watchUndelivered} from './failures.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
@@ -43,8 +44,10 @@ export async function serviceView({args: [service]}, signal) {
     }
   }
   let draw = () => {}
-  const columns = await Promise.all(members.map(async ({path: ns, environment}) =>
-    ({ns, environment, list: await EntryList.open(ns, signal, () => draw())})))
+  const columns = await Promise.all(members.map(async ({path: ns, environment}) => ({
+    ns, environment, list: await EntryList.open(ns, signal, () => draw()),
+    isUndelivered: watchUndelivered(ns, signal, () => draw()),
+  })))
 
   const targets = columns.filter(({ns}) => canEdit(ns)), canPromote = targets.length > 0 && columns.length > 1
   const hrefOf = (ns, key) =>
@@ -61,6 +64,7 @@ export async function serviceView({args: [service]}, signal) {
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
     signatureOf: ({key, entries, isMissing}) => JSON.stringify([
       key, selected.has(key), isMissing, entries.map(entry => entry?.revision),
+      columns.map(({isUndelivered}) => isUndelivered(key)),
       columns.map(({ns}) => draftOf(ns, key))
         .map(draft => draft && [draft.value.slice(0, 500), draft.type, draft.isSecret]),
     ]),
@@ -71,7 +75,7 @@ export async function serviceView({args: [service]}, signal) {
   function renderRow({key, entries, differs}) {
     const values = columns.map(({ns}, i) => draftOf(ns, key) || entries[i])
     const showsTypes = new Set(values.filter(Boolean).map(typeOf)).size > 1
-    const cells = columns.map(({ns, environment, list}, i) => {
+    const cells = columns.map(({ns, environment, list, isUndelivered}, i) => {
       const draft = draftOf(ns, key), shown = values[i], isMissing = !shown && list.isComplete
       const tone = draft ? 'unsaved' : isMissing ? 'missing' : differs[i] && 'differs'
       const label = {'data-environment': environment, 'data-production': isProduction(ns)}
@@ -79,7 +83,8 @@ export async function serviceView({args: [service]}, signal) {
         h('a', {href: hrefOf(ns, key), 'data-row': true, 'data-cell': `${ns}/${key}`},
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
           shown ? valuePreview(shown) : isMissing ? badge('Missing', 'warning') : '…',
-          shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge()))
+          shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge(),
+          isUndelivered(key) && undeliveredBadge()))
     })
     return h('tr', canPromote &&
       h('td.select', checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),

@@ -5,6 +5,7 @@ import {editor, describeRules} from './editor.js'
 import {approverOf, eventDiff} from './changes.js'
 import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
 import {followRename} from './drafts.js'
+import {undeliveredBadge, watchUndelivered} from './failures.js'
 import {loadRecipients, copyCommand, settingName, sharingRulesHelp} from './secrets.js'
 import {loadRules} from './rules.js'
 import {loadLive, addOldTypes, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutage} from './store.js'
@@ -24,8 +25,12 @@ export async function settingView(route, signal) {
   const isEditable = !when && canEdit(ns) && !isRule
   const hrefOf = (ns, key) =>
     route.view === 'service' ? viewHref('service', route.args[0], ns, encodeKey(key)) : href(ref, key)
+  const delivery = h('span')
+  const drawDelivery = () => fill(delivery, !when && isUndelivered(key) && undeliveredBadge())
+  const isUndelivered = watchUndelivered(ns, signal, drawDelivery)
+  drawDelivery()
   const header = h('div.panel-header',
-    h('div.grow', h('p.panel-context', h('a.mono', {href: href(ref)}, ref), productionBadge(ns)),
+    h('div.grow', h('p.panel-context', h('a.mono', {href: href(ref)}, ref), productionBadge(ns), delivery),
       h('h2.mono', settingName(ns, key))),
     linkButton('', pageHref(route), {kind: 'quiet', icon: 'close', 'aria-label': 'Close', id: 'close-panel'}))
   if (!canRead(ns)) return {content: [header, h('section', 'You do not have access to this namespace.')]}

@@ -14,6 +14,7 @@ import {h} from './dom.js'
  * @property {number} [target]     the revision that the group has, or is rolling out
  * @property {Change[]} [changes]  that are being rolled out
  * @property {Change[]} [failed]   that failed first
+ * @property {Change[]} [blamed]   that the group has rejected or lost an instance to, and that are still stored
  * @property {Change[]} [refused]  that skipped their rollout, and that an instance cannot run
  * @property {string} [detail]     why its settings were invalid
  *
@@ -79,10 +80,12 @@ const causes = {
 export const plainReason = text => text
   .replace(/-probe failed: ([^;]*)/, (_, why) => `health check failed (${why.replace('HTTP status', 'HTTP')})`)
   .replace('-probe', 'health check')
+  .replace('-validate', 'file check')
   .replace('a write with -now', 'a change that skipped its rollout')
-  .replace(/^health/, 'Health')
+  .replace(/^(health|file) check/, name => name[0].toUpperCase() + name.slice(1))
 
 const changedKeys = ({layers}) => layers.flatMap(changesOf).flatMap(({keys}) => keys)
+export const blamedKeys = ({layers}) => layers.flatMap(({blamed = []}) => blamed).flatMap(({keys}) => keys)
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
 function meaningOf(verdict) {
@@ -105,13 +108,23 @@ function meaningOf(verdict) {
 
 /** Describes an outage, and what it means for any change. @param {Verdict} verdict */
 function describeOutage(verdict) {
-  const {state, command} = verdict, keys = changedKeys(verdict)
+  const {state, command, layers} = verdict, blamed = new Set(blamedKeys(verdict))
+  const pending = layers.flatMap(({changes = []}) => changes).flatMap(({keys}) => keys)
+  const keys = [...changedKeys(verdict), ...pending].filter(key => !blamed.has(key))
   const outage = `No instance of ${command} ${isDown(verdict) ? 'is up' : 'passes its health check'}.`
   if (state === 'failed') return `${outage} ${meaningOf(verdict)[0]}`
   return keys.length ? `${outage} The change to ${listKeys(keys, 2)} has not been rolled out.` : outage
 }
 
-export const conclusionOf = verdict => verdict.outage ? describeOutage(verdict) : meaningOf(verdict)[0]
+/** Describes what holds a group up, and any earlier failure that this would hide. @param {Verdict} verdict */
+export function conclusionOf(verdict) {
+  const {state, cause, outage} = verdict, keys = blamedKeys(verdict)
+  const conclusion = outage ? describeOutage(verdict) : meaningOf(verdict)[0]
+  const isAboutThem = state === 'failed' || cause === 'lost' && !outage
+  if (isAboutThem || !keys.length) return conclusion
+  return `${conclusion} The change to ${listKeys(keys, 2)} failed earlier, and is still stored.`
+}
+
 export const mayBlameChange = verdict => meaningOf(verdict)[1]
 
 /** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
