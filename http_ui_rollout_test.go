@@ -154,6 +154,42 @@ func TestConsoleDeletedLayer(t *testing.T) {
 	p.waitText("cannot be restored: LEVEL must be", ".rollout")
 }
 
+// TestConsoleRollbackByOtherGroup saves a value that one group rejects without a rollback, before another
+// has it rolled back.
+func TestConsoleRollbackByOtherGroup(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "common", "LEVEL", "1")
+	n.put(t, "billing", "POOL", "1")
+	startRolling(t, n.addKey(t, "billing", "reader", "common", "billing"), n,
+		"-file", "a.json", "-validate", "! grep -q bad a.json", "common,billing")
+	gate := filepath.Join(t.TempDir(), "gate") // holds the instance of shop in its turn
+	child := `trap 'while [ -e ` + gate + ` ]; do sleep 0.1; done; kill $!; exit' TERM; [ "$LEVEL" = bad ] && exit 3; sleep 600 & wait`
+	shop := newShell(t, n.addKey(t, "shop", "app", "common"), n)
+	shop.startService("-rolling", "-healthy", "1s", "-kill", "1h", "common", "--", "sh", "-c", child)
+	p := b.openSignedIn(n, adminKey, "#/common/LEVEL")
+	p.pollUntil(`$('status').innerText.includes('2 healthy')`)
+
+	writeFile(t, gate, "")
+	defer os.Remove(gate)
+	p.fill("Value", "bad")
+	p.review()
+	p.click("Save")
+	p.waitText("was not rolled back", "#outcomes")
+	p.visit("#/-/applications/common")
+	p.waitText("exit status 1", ".rollout")
+	p.checkView("change that fails its validation")
+
+	os.Remove(gate)
+	p.waitText("was rolled back", "#outcomes")
+	p.waitGone("was not rolled back")
+	p.visit("#/-/applications/billing")
+	p.waitText("LEVEL was rolled back", ".rollout")
+	p.waitText("Up to date", ".rollout")
+	p.waitGone("has passed")
+	p.checkView("rollback by another group")
+}
+
 // TestConsoleRollbackOnPhone saves a bad value in a shared layer. Its rollback must not look like a success.
 func TestConsoleRollbackOnPhone(t *testing.T) {
 	t.Parallel()

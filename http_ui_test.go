@@ -600,6 +600,7 @@ func TestConsoleRollout(t *testing.T) {
 	review("bad")
 	p.click("Save")
 	p.waitText("Rollout failed in shop.", "#failures")
+	p.waitText("was not rolled back", "#outcomes")
 	blame := fmt.Sprintf("Revision @%d by ops@test changed LEVEL.", n.get(t, ns, "LEVEL").Revision)
 	bo := b.openSignedIn(n, c.putAPIKey("bo", `{"role":"admin"}`), "#/"+ns+"/COLOR")
 	bo.fill("Value", "red")
@@ -618,7 +619,8 @@ func TestConsoleRollout(t *testing.T) {
 	checkValues(t, n, ns, map[string]string{"LEVEL": "2", "COLOR": "red"})
 	mustContain(t, n.lastEvent(t, ns).Comment, rollbackComment)
 	p.call(p.session, "Page.bringToFront", nil)
-	p.waitFor(`!$('failures') && !$('outcomes').innerText`)
+	p.waitText("was rolled back", "#outcomes")
+	p.waitFor(`!$('failures') && $('outcomes').children.length === 1`)
 }
 
 // TestConsoleRollingGroups checks that the web UI shows the leader's verdict on -rolling instances,

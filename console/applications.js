@@ -54,8 +54,8 @@ function instanceTable(ns, label) {
   }
 }
 
-const isOf = group => ({actor, command, namespace}) =>
-  actor === group.actor && command === group.command && !!layerOf(group, namespace)
+/** A rollback undoes a change for every group that has its layer, whichever of them rejected it. */
+const affects = group => ({namespace}) => !!layerOf(group, namespace)
 
 /** Reports whether a group has had no change since a rollback. */
 const isLatest = (group, {revision}) => group.layers.every(({target}) => target <= revision)
@@ -72,7 +72,7 @@ function describeRollout(group, isRolledBack) {
 /** Renders where the rollout of a group stands. @param {import('./verdict.js').Verdict} group */
 function groupSummary(group, rollbacks, known) {
   const {state, actor, idPrefix, command, layers, allLayers, failing} = group, isLockedOut = state === 'locked-out'
-  const isTroubled = !isLockedOut && needsAttention(group), last = rollbacks.findLast(isOf(group))
+  const isTroubled = !isLockedOut && needsAttention(group), last = rollbacks.findLast(affects(group))
   const isRolledBack = !!last && !isTroubled && !isLockedOut && isLatest(group, last)
   const rollback = last && rollbackCallout(last, isRolledBack, layers.length > 1)
   const badges = statusBadges(isLockedOut ? {lockedOut: [group]} : {groups: [group], known})
@@ -139,8 +139,7 @@ export async function applicationsView(route, signal) {
     const own = instances.rollbacks ?? []
     const elsewhere = state.rollouts.rollbacks.filter(({namespace}) => namespace !== ns)
     const rollbacks = [...own, ...elsewhere].sort((a, b) => a.revision - b.revision)
-    const unclaimed = own.findLast(rollback => !groups.some(group => isOf(group)(rollback)))
-    patch(orphan, unclaimed && rollbackCallout(unclaimed))
+    patch(orphan, !groups.length && own.length > 0 && rollbackCallout(own.at(-1)))
     for (const group of groups) {
       if (!cards.has(idOf(group))) cards.set(idOf(group), groupCard(ns, group))
       cards.get(idOf(group)).show(group, programs, rollbacks, instances.known)

@@ -6,7 +6,7 @@ import {loadInstances, listNames, layerOf, isMemberOf, isRolling, outside} from 
 import {tally, isAwaited} from './rollout.js'
 import {isConfigEvent} from './store.js'
 import {button, changeLink, toast, lastingToast, toastDuration} from './components.js'
-import {on, emit, canEdit} from './state.js'
+import {state, on, emit, canEdit} from './state.js'
 import {rollbackComment} from './services.js'
 import {count} from './format.js'
 import {$, h, fill, patch, sleep} from './dom.js'
@@ -78,7 +78,8 @@ function assess({ns, revision, before}, now) {
   const outcomeOf = group => (group.delivery ?? group).outcome // a skipped rollout has a delivery
   const isInProgress = others.isInProgress ||
     now.groups.some(group => ['pending', 'inconclusive'].includes(outcomeOf(group)))
-  const group = now.groups.find(group => outcomeOf(group) === 'failed')
+  const failed = now.groups.filter(group => outcomeOf(group) === 'failed')
+  const group = failed.find(group => layerOf(group, ns).rolledBackIn > revision) ?? failed[0]
   let failure
   if (group) {
     const {goodAt, rolledBackIn} = layerOf(group, ns)
@@ -105,8 +106,8 @@ function assess({ns, revision, before}, now) {
  */
 function recoveryOffer({ns, revision, keys, isDelivery}, goodAt) {
   if (!canEdit(ns)) return null
-  const blamed = failuresIn(ns).flatMap(restorableLayers).find(({namespace}) => namespace === ns)
-  const layer = blamed ?? (goodAt && {namespace: ns, goodAt, failed: [{revision, keys}]})
+  const restorable = failuresIn(ns).flatMap(restorableLayers).find(({namespace}) => namespace === ns)
+  const layer = restorable ?? (goodAt && {namespace: ns, goodAt, failed: [{revision, keys}]})
   if (layer) return restoreOffer(layer, false)
   return !isDelivery && button('Undo', () => emit('undo', {namespace: ns, revision}),
     {kind: 'small', icon: 'undo', 'aria-label': `Undo failed revision ${revision}`})
@@ -114,10 +115,10 @@ function recoveryOffer({ns, revision, keys, isDelivery}, goodAt) {
 
 /**
  * Tells the author that a change has failed. If it is still stored, the message lasts only until one of
- * its keys changes again, or its namespace is rolled back.
+ * its keys changes again, or its namespace is rolled back. Someone else's rollback gets a new message.
  * @param {SavedChange} change
  */
-async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
+async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn = null) {
   const {ns, revision, keys, isDelivery} = change, why = `${plainReason(reason)}.`
   const failed = isDelivery ? `The delivery to ${ns} failed`
     : ['Revision ', changeLink(ns, revision), ` of ${ns} failed`]
@@ -133,7 +134,15 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn) {
   const written = new Set(keys)
   const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
     (written.has(event.key) || event.comment.startsWith(rollbackComment))
-  on('changes', events => events.some(isRemedy) && element.remove(), shown.signal)
+  const isOthersRollback = ({actor, key, comment}) =>
+    actor !== state.me.actor && written.has(key) && comment.startsWith(rollbackComment)
+  on('changes', events => {
+    const remedies = events.filter(isRemedy)
+    if (!remedies.length || !element.isConnected) return
+    element.remove()
+    const rollback = remedies.find(isOthersRollback)
+    if (rollback) announce(change, {reason, goodAt, rolledBackIn: rollback.revision})
+  }, shown.signal)
   try {
     await pollFailures() // an earlier poll may have a verdict from before the failure
   } finally {
