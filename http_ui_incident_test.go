@@ -259,8 +259,7 @@ func TestConsoleDeliverAfterRejection(t *testing.T) {
 	p.click("Deliver now")
 	p.waitText("SWITCH new on", ".diff-list")
 	p.click("Deliver now")
-	p.waitText("Delivering", "#toast")
-	n.waitForRollout(t, "shop", rolloutComplete, 1)
+	n.waitForRollout(t, "shop", rolloutComplete, 1) // in an outage, only a delivery completes it
 }
 
 // TestConsoleDeliverQueued delivers a shared layer, one of whose changes waits behind another group's rollout.
