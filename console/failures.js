@@ -96,7 +96,7 @@ function undeliveredKeys(ns) {
   return new Set(layers.flatMap(layer => layer?.changes ?? []).flatMap(({keys}) => keys))
 }
 
-/** Returns a function that reports whether a key is one of those. onChange is called when they change. */
+/** Returns a function that reports whether a key is undelivered. onChange is called when that set changes. */
 export function watchUndelivered(ns, signal, onChange) {
   let keys = undeliveredKeys(ns)
   on('failures', () => {

@@ -64,7 +64,7 @@ const describeOpenRollout = group => callout('info',
   h('p', h('b', `An earlier change is still rolling out to ${group.command}.`), ` ${describeProgress(group)}.`),
   changeLines(group))
 
-const speaksAgainstChange = failure =>
+const implicatesChange = failure =>
   failure.state === 'failed' || ['lost', 'instance-failed'].includes(failure.cause) || blamedKeys(failure).length > 0
 
 /** Renders a failure. An outage is kept short, so that the diff and the offer to skip fit on a phone. */
@@ -192,7 +192,7 @@ export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
     const open = before.groups.filter(group => group.state === 'in-progress' && !isInOutage(group) &&
       group.layers.some(layer => changesOf(layer).length))
     const describe = failure => describeFailure(failure, !isApproval)
-    if (delivers) patch(failures, standing.filter(speaksAgainstChange).map(describe))
+    if (delivers) patch(failures, standing.filter(implicatesChange).map(describe))
     else if (!isRecovery) patch(failures, standing.map(describe), open.map(describeOpenRollout))
     drawImpact(isUnknown)
     skip.draw(before, preview, isUnknown)

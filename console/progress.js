@@ -134,13 +134,13 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn = nul
   const written = new Set(keys)
   const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
     (written.has(event.key) || event.comment.startsWith(rollbackComment))
-  const isOthersRollback = ({actor, key, comment}) =>
+  const isRollbackByOther = ({actor, key, comment}) =>
     actor !== state.me.actor && written.has(key) && comment.startsWith(rollbackComment)
   on('changes', events => {
     const remedies = events.filter(isRemedy)
     if (!remedies.length || !element.isConnected) return
     element.remove()
-    const rollback = remedies.find(isOthersRollback)
+    const rollback = remedies.find(isRollbackByOther)
     if (rollback) announce(change, {reason, goodAt, rolledBackIn: rollback.revision})
   }, shown.signal)
   try {

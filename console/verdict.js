@@ -120,8 +120,8 @@ function describeOutage(verdict) {
 export function conclusionOf(verdict) {
   const {state, cause, outage} = verdict, keys = blamedKeys(verdict)
   const conclusion = outage ? describeOutage(verdict) : meaningOf(verdict)[0]
-  const isAboutThem = state === 'failed' || cause === 'lost' && !outage
-  if (isAboutThem || !keys.length) return conclusion
+  const mentionsFailure = state === 'failed' || cause === 'lost' && !outage
+  if (mentionsFailure || !keys.length) return conclusion
   return `${conclusion} The change to ${listKeys(keys, 2)} failed earlier, and is still stored.`
 }
 
