@@ -281,6 +281,42 @@ func TestNowAfterCrashingOverride(t *testing.T) {
 	}
 }
 
+// TestNowBehindRejectedChange checks the advice for a group that an override does not reach. It must
+// remove the rejected change that holds up the kill switch, and not the kill switch.
+func TestNowBehindRejectedChange(t *testing.T) {
+	slowTest(t)
+	t.Parallel()
+	n := sharedNode(t)
+	for name, test := range map[string]struct {
+		role  string
+		flags string
+	}{
+		"reader":  {role: "reader"},
+		"limited": {role: "admin", flags: "-allow NS=LEVEL,OFF"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "now-behind-" + name
+			n.patch(t, ns, `{"LEVEL":"1","OFF":"0"}`)
+			args := strings.Fields(strings.ReplaceAll(test.flags, "NS", ns))
+			args = append(args, "-probe", `[ "$LEVEL" != bad ]`, ns)
+			startRolling(t, n.addKey(t, ns, test.role, ns), n, args...)
+			n.waitForRollout(t, ns, rolloutComplete, 1)
+			s := newShell(t, adminKey, n)
+			s.wantExit(1, "", "set "+ns+" LEVEL=bad -wait 3m")
+
+			code, _, stderr := s.run("", "set", ns, "OFF=1", "-now", "-wait", "3m")
+			if code != 1 {
+				t.Fatalf("got status %d and %q, want a failure", code, stderr)
+			}
+			s.wantExit(0, "", quotedCommand(stderr)+" -y -wait 3m", "1 of 1")
+			if n.get(t, ns, "OFF").Value != "1" {
+				t.Errorf("the advice in %q has removed the kill switch", stderr)
+			}
+		})
+	}
+}
+
 // TestRefusedChanges checks that a suspect which has been undone is cleared, so that undoing the oldest
 // leads to the cause. Only the readers of a layer see its suspects.
 func TestRefusedChanges(t *testing.T) {
