@@ -63,7 +63,7 @@ export const isDown = ({size, cause}) => size === 0 || cause === 'down'
 const causes = {
   'all-lost': ['The change may have stopped every instance.', true],
   'instance-failed': ['One instance fails with settings that the others run.', true],
-  down: ['No instance is up.', false],
+  down: ['No instance has stayed up.', false],
   lost: ['An instance was lost. Start or restart one to continue.', true],
   'unrelated-failure': ['An instance fails without the change too. The rollout resumes once it recovers.', false],
   'slow-start': ['The change is not the cause. An instance needs more time to start.', false],
@@ -111,7 +111,7 @@ function describeOutage(verdict) {
   const {state, command, layers} = verdict, blamed = new Set(blamedKeys(verdict))
   const pending = layers.flatMap(({changes = []}) => changes).flatMap(({keys}) => keys)
   const keys = [...changedKeys(verdict), ...pending].filter(key => !blamed.has(key))
-  const outage = `No instance of ${command} ${isDown(verdict) ? 'is up' : 'passes its health check'}.`
+  const outage = `No instance of ${command} ${isDown(verdict) ? 'has stayed up' : 'passes its health check'}.`
   if (state === 'failed') return `${outage} ${meaningOf(verdict)[0]}`
   return keys.length ? `${outage} The change to ${listKeys(keys, 2)} has not been rolled out.` : outage
 }
