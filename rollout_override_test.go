@@ -3,6 +3,7 @@
 package main
 
 import (
+	"crypto/rand"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -296,7 +297,7 @@ func TestNowBehindRejectedChange(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ns := "now-behind-" + name
+			ns := "now-behind-" + strings.ToLower(rand.Text()[:8]) // -count shares the node
 			n.patch(t, ns, `{"LEVEL":"1","OFF":"0"}`)
 			args := strings.Fields(strings.ReplaceAll(test.flags, "NS", ns))
 			args = append(args, "-probe", `[ "$LEVEL" != bad ]`, ns)
