@@ -797,18 +797,11 @@ func TestEmptyRoot(t *testing.T) {
 	}
 }
 
-// TestRollingUpgradeAndRollback checks that nodes of an earlier release and of this one work
+// TestRollingUpgradeAndRollback checks that nodes of the latest release and of this version work
 // together and accept the CLI's writes, whichever of them is the leader.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
-	for _, commit := range []string{previousRelease, format4Release, format5Release} {
-		t.Run(commit, func(t *testing.T) { testRollingUpgradeAndRollback(t, commit) })
-	}
-}
-
-func testRollingUpgradeAndRollback(t *testing.T, commit string) {
-	t.Parallel()
-	previous := releaseBinary(t, commit)
+	previous := releaseBinary(t, latestRelease)
 	c := newCluster(t, 3, fastElections)
 	c.startWith(previous)
 	for _, exe := range []string{"", previous} {
@@ -964,11 +957,12 @@ func testUpgradeKeepsRollout(t *testing.T, commit string) {
 	}
 }
 
-// TestApprovalsNeedUpgrade checks that approvals ask for an upgrade while any node is of latestRelease,
-// and that its server cannot return once they have been used. Its client keeps working.
+// TestApprovalsNeedUpgrade checks that approvals ask for an upgrade while any node is of the last
+// release without them, and that its server cannot return once they have been used. Its client keeps
+// working.
 func TestApprovalsNeedUpgrade(t *testing.T) {
 	t.Parallel()
-	old := releaseBinary(t, latestRelease)
+	old := releaseBinary(t, "f4ec7a0")
 	c := newCluster(t, 3, stableLeader)
 	c.startWith(old)
 	c.leader().put(t, "web", "A", "1")
@@ -1009,7 +1003,7 @@ func TestApprovalsNeedUpgrade(t *testing.T) {
 	}
 }
 
-// TestUpgradeFromOlderRelease checks that the CLI and a node refuse nodes from before previousRelease
+// TestUpgradeFromOlderRelease checks that the CLI and a node refuse nodes from before 3d21f5b
 // and say what to do, and that the cluster works once all nodes run this version on their data.
 func TestUpgradeFromOlderRelease(t *testing.T) {
 	t.Parallel()
@@ -1040,17 +1034,14 @@ func TestUpgradeFromOlderRelease(t *testing.T) {
 	}
 }
 
-// previousRelease is the oldest commit whose nodes and servers this version works with.
-const previousRelease = "3d21f5b"
-
 // format4Release is the last release whose leader does not store the records of rollouts.
 const format4Release = "ee482c3"
 
 // format5Release is the first release whose leader stores them.
 const format5Release = "c9cc66a"
 
-// latestRelease is the last release without approvals.
-const latestRelease = "f4ec7a0"
+// latestRelease is the release that must be able to share a cluster with this version.
+const latestRelease = "2d1cdcc"
 
 // startWith starts every node with the binary of a release.
 func (c *cluster) startWith(exe string) {

@@ -111,7 +111,7 @@ def compare_node(url: str, expected: JSON, label: str) -> Iterator[str]:
     yield from differences(expected, actual, label)
 
 
-def check_commands(user: User, store_format: int) -> Iterator[str]:
+def check_commands(user: User, expected: JSON, store_format: int) -> Iterator[str]:
     # The saved login and the private key.
     yield from user.expect("get shop DB_PASSWORD", "sample-password")
     # An API key with a read grant, and one with the role app.
@@ -128,6 +128,13 @@ def check_commands(user: User, store_format: int) -> Iterator[str]:
         # A new instance gets the last good settings of its group.
         command = "run -rolling -healthy 1s halted -- sh -c 'echo $POOL; sleep 3'"
         yield from user.expect(command, "1")
+    if store_format >= 6:
+        # Only the open proposal can be approved, and only by an approver. It has a secret.
+        outdated, current = (proposal["id"] for proposal in expected["proposals"])
+        yield from user.expect(f"approve {outdated} -y", code=1, key_file="bo.key")
+        yield from user.expect(f"approve {current} -y", code=1, key_file="ana.key")
+        yield from user.expect(f"approve {current} -y", key_file="bo.key")
+        yield from user.expect("get shop-production TOKEN", "proposed-password")
 
 
 def check_data(binary: Path, directory: Path, expected: JSON, store_format: int) -> Iterator[str]:
@@ -137,7 +144,7 @@ def check_data(binary: Path, directory: Path, expected: JSON, store_format: int)
         for number, url in enumerate(urls, 1):
             yield from compare_node(url, expected, f"node{number}")
         if has_home:
-            yield from check_commands(user, store_format)
+            yield from check_commands(user, expected, store_format)
     if has_home:
         # With the cluster stopped, the settings come from the cache.
         yield from user.expect("run -once shop -- printenv DB_PASSWORD", "sample-password")
