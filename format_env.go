@@ -38,10 +38,8 @@ const (
 	msgTextAfterQuote = "unexpected text after the closing quote; remove it or move it inside the quotes"
 
 	noteNoExpansion = "%s contains $ or `, which is not expanded; write the actual value, or use single quotes"
-	noteNeedsExpand = "%s contains $ or `, which is not expanded; to resolve ${NAME}, pass -expand to run, get, export or sync, " +
-		"and then write a quoted or escaped ${ as $${"
-	noteKeepsHash = "%s includes the #, where some dotenv libraries start a comment; quote the whole value, or put a space before a comment"
-	noteWholeLine = "everything after the = is the value of %s; put each setting on its own line"
+	noteKeepsHash   = "%s includes the #, where some dotenv libraries start a comment; quote the whole value, or put a space before a comment"
+	noteWholeLine   = "everything after the = is the value of %s; put each setting on its own line"
 )
 
 // A setting is one assignment in a file.
@@ -53,7 +51,7 @@ type setting struct {
 // parseEnvFile returns the settings in b, one per name, and notes about lines that other tools read
 // differently. The error lists every invalid line.
 func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
-	p := envParser{text: normalizeText(b), line: 1, seen: map[string]bool{}}
+	p := envParser{text: normalizeText(b), line: 1, seen: map[string]bool{}, hasReference: map[string]bool{}}
 	for p.text != "" {
 		p.parseLine()
 		if len(p.settings)+len(p.errs) > maxFileValues {
@@ -81,7 +79,31 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 		}
 		settings[i] = s
 	}
-	return settings, append(p.notes.messages(), foreignCiphertextNotes(importFile{settings: settings}.values())...), nil
+	values := importFile{settings: settings}.values()
+	return settings, slices.Concat(p.notes.messages(), p.referenceNotes(settings), foreignCiphertextNotes(values)), nil
+}
+
+// referenceNotes suggests -expand once for all settings that have references. It also names those
+// whose ${ is quoted or escaped, because the stored value does not show that.
+func (p *envParser) referenceNotes(settings []setting) (notes []string) {
+	const maxNames = 10
+	var referring, literal []string
+	for _, s := range settings {
+		switch name := truncate(s.name, 100); {
+		case p.hasReference[s.name]:
+			referring = append(referring, name)
+		case referredNames(s.value) != nil:
+			literal = append(literal, name)
+		}
+	}
+	if referring == nil {
+		return nil
+	}
+	notes = append(notes, "to resolve ${NAME} in "+joinFirst(referring, maxNames)+", pass -expand to run, get, export or sync")
+	if literal != nil {
+		notes = append(notes, "-expand also applies to "+joinFirst(literal, maxNames)+"; write a literal ${ as $${")
+	}
+	return notes
 }
 
 // parseEnvValues is like parseEnvFile, but returns only the values, by name.
@@ -159,6 +181,8 @@ type envParser struct {
 	seen     map[string]bool // the names in settings
 	errs     diagnostics     // invalid lines
 	notes    diagnostics     // lines that other tools read differently
+
+	hasReference map[string]bool // by name; see referenceNotes
 }
 
 // note records a warning about a variable. format must contain one %s, for the name.
@@ -437,14 +461,14 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 	}
 }
 
-// noteUnexpanded warns about text that a shell would expand. It suggests -expand if the text has
-// references, unless one is to the variable itself, which would be a cycle.
+// noteUnexpanded warns about text that a shell would expand. Text with references shares one note
+// that suggests -expand, unless it refers to the variable itself, which would be a cycle.
 func (p *envParser) noteUnexpanded(line int, name, text string) {
 	names := referredNames(text)
 	if names == nil || slices.Contains(names, name) || slices.Contains(names, envName(name)) {
 		p.note(line, noteNoExpansion, name)
 	} else {
-		p.note(line, noteNeedsExpand, name)
+		p.hasReference[name] = true
 	}
 }
 
