@@ -85,7 +85,7 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 			"this container; run the command on your own machine, or mount a private key and set CONFMAN_AGE_KEY_FILE", r.ns)
 	}
 	if err != nil {
-		if own, _, err = ensurePrivateKey(); err != nil {
+		if own, err = ensurePrivateKey(); err != nil {
 			return recipientSet{}, fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
@@ -94,7 +94,7 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 }
 
 // ensurePrivateKey returns the user's public keys, first generating a private key if there is none.
-func ensurePrivateKey() (publicKeys []string, isNew bool, err error) {
+func ensurePrivateKey() (publicKeys []string, err error) {
 	created, err := ensureIdentity()
 	if _, isFileError := errors.AsType[*fs.PathError](err); isFileError {
 		advice := "set CONFMAN_AGE_KEY_FILE to a path that you can write"
@@ -104,13 +104,12 @@ func ensurePrivateKey() (publicKeys []string, isNew bool, err error) {
 		err = fmt.Errorf("cannot save a private key: %w; %s", err, advice)
 	}
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	if created != "" {
 		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
 	}
-	publicKeys, err = ownPublicKeys()
-	return publicKeys, created != "", err
+	return ownPublicKeys()
 }
 
 // isStored reports whether the recipients come from sharing rules, or from AGE_RECIPIENTS in the
@@ -483,5 +482,5 @@ func withShareHint(ns string, err error) error {
 	if err != errNotRecipient {
 		return err
 	}
-	return fmt.Errorf(`%w; load another private key, or ask an admin for access to %s`, err, ns)
+	return fmt.Errorf(`%w; load another private key, or run "confman share %s" to see who has access`, err, ns)
 }

@@ -787,3 +787,14 @@ func (m *accessModel) isNamedIn(rows, key string) bool {
 	}
 	return false
 }
+
+// TestKeygenOnTerminal checks that a user who sees their public key also gets the command to share with it.
+func TestKeygenOnTerminal(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, "")
+	public := s.newAgeKey("key")
+	out := s.wantInTerminal(0, "", nil, "-keygen", "age")
+	if got := found(out, `confman share -always .* (age1\w+)`); !slices.Equal(got, []string{public}) {
+		t.Errorf("got %q, want a command with %s", out, public)
+	}
+}

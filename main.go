@@ -212,12 +212,12 @@ func keygen(w io.Writer, kind string) error {
 
 // keygenAge prints the user's public keys, first generating a private key if there is none.
 func keygenAge(w io.Writer) error {
-	keys, isNew, err := ensurePrivateKey()
+	keys, err := ensurePrivateKey()
 	if err != nil {
 		return err
 	}
-	if isNew || isTerminal(os.Stderr) {
-		warnf("to decrypt secrets, ask an admin to run: confman share -always PATTERN YOUR-NAME %s", keys[0])
+	if isTerminal(os.Stdout) { // otherwise a command such as share already receives the public key
+		warnf("to decrypt other people's secrets, you need a sharing rule: confman share -always PATTERN YOUR-NAME %s", keys[0])
 	}
 	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
 	return err
