@@ -16,6 +16,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -179,6 +180,35 @@ func (c *certReloader) expiry() float64 {
 	}
 	pair, _ := c.getCertificate(nil)
 	return float64(pair.Leaf.NotAfter.Unix())
+}
+
+// warnings returns the warning about a served certificate that expires soon or has expired. address
+// is that of this node. c may be nil.
+func (c *certReloader) warnings(address string) []string {
+	if c == nil {
+		return nil
+	}
+	pair, _ := c.getCertificate(nil)
+	if time.Until(pair.Leaf.NotAfter) >= expiryWarning {
+		return nil
+	}
+	return []string{expiryNotice(pair.Leaf, address)}
+}
+
+// caNamePrefix starts the common name of a CA that "confman init" has created.
+const caNamePrefix = "Confman authority of "
+
+// expiryNotice says when the certificate of the node at address expires, and how to renew it.
+func expiryNotice(cert *x509.Certificate, address string) string {
+	verb := "expires"
+	if time.Now().After(cert.NotAfter) {
+		verb = "expired"
+	}
+	remedy := "get a new one from its CA, and replace it on the server"
+	if strings.HasPrefix(cert.Issuer.CommonName, caNamePrefix) {
+		remedy = fmt.Sprintf(`run "sudo confman init %s" where authority.key is`, address)
+	}
+	return fmt.Sprintf("certificate %s on %s; %s", verb, cert.NotAfter.Format(time.DateOnly), remedy)
 }
 
 // certificateProblems returns the reasons why clients would reject this node's certificate. It

@@ -251,10 +251,11 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return err
 	}
 	cfg.warnIfBoundToLoopback(log, peers.Addr())
-	srv, err := newHTTPServer(cfg, log)
+	cert, err := loadCertificate(cfg, log)
 	if err != nil {
 		return err
 	}
+	srv := newHTTPServer(cfg, cert, log)
 	if fileExists(filepath.Join(dir, restoreMarker)) {
 		return fmt.Errorf("incomplete restore in %s; run confman -restore again", dir)
 	}
@@ -298,7 +299,8 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		log.Info("state.db compacted", "freed", freed)
 		disk.refreshUsage()
 	}
-	n, err := startNode(cfg, st, files, peers, s, log)
+	warnings := func() []string { return cert.warnings(cfg.self().Address) }
+	n, err := startNode(cfg, st, files, peers, s, warnings, log)
 	if err != nil {
 		st.Close() // state.db may be the only full copy, and must not be discarded after a reboot
 		return withDiskFullAdvice(err)
@@ -336,8 +338,23 @@ func openLog(cfg *config) *slog.Logger {
 	return cfg.newLogger(q)
 }
 
+// loadCertificate returns the API's certificate, or nil if the node serves plain HTTP.
+func loadCertificate(cfg *config, log *slog.Logger) (*certReloader, error) {
+	if cfg.Tls.Cert == "" {
+		return nil, nil
+	}
+	cert, err := newCertReloader(cfg.Tls.Cert, cfg.Tls.Key, log)
+	if err != nil {
+		return nil, usageErrorf("%s: %v", cfg.file, err)
+	}
+	for _, reason := range certificateProblems(cfg) {
+		log.Warn("clients will reject the API certificate", "why", reason)
+	}
+	return cert, nil
+}
+
 // newHTTPServer configures the API's HTTP server. The caller sets the handler.
-func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
+func newHTTPServer(cfg *config, cert *certReloader, log *slog.Logger) *http.Server {
 	srv := &http.Server{
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       bodyTimeout,
@@ -357,20 +374,11 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 	// Limits and deadlines apply per connection, so HTTP/2 multiplexing would bypass them.
 	srv.Protocols.SetHTTP1(true)
 
-	var cert *certReloader
-	if cfg.Tls.Cert != "" {
-		var err error
-		cert, err = newCertReloader(cfg.Tls.Cert, cfg.Tls.Key, log)
-		if err != nil {
-			return nil, usageErrorf("%s: %v", cfg.file, err)
-		}
-		for _, reason := range certificateProblems(cfg) {
-			log.Warn("clients will reject the API certificate", "why", reason)
-		}
+	if cert != nil {
 		srv.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: cert.getCertificate}
 	}
 	metrics.NewGauge("confman_certificate_expiry_seconds", cert.expiry)
-	return srv, nil
+	return srv
 }
 
 // shutdown stops the node gracefully. It rejects new writes, waits for those in flight, and

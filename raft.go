@@ -67,6 +67,7 @@ type raftNode struct {
 	readIndex  *readIndex       // serves linearizable reads and bounds staleness
 	histories  *historyGuard    // rejects peers with a different history
 	oldCluster *oldClusterGuard // blocks writes while an earlier cluster is still running
+	warnings   func() []string  // what the rest of the server adds to this node's status; may be nil
 
 	ctx   context.Context // canceled when the node stops
 	stop  context.CancelFunc
@@ -92,7 +93,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 // startNode starts serving peers on ln. api handles the writes that they forward. A node without
 // Raft state bootstraps or joins in the background (see bootstrapper.run) and has no leader until
 // then. After an error, nothing more is applied to the store.
-func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
+func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api http.Handler, warnings func() []string, logger *slog.Logger) (*raftNode, error) {
 	if err := files.checkReaches(st.applied().index); err != nil {
 		return nil, err
 	}
@@ -100,6 +101,7 @@ func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api htt
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
 	n.logs, n.snapshots = files.logs, files.snapshots
 	n.logs.applied = st.applied
+	n.warnings = warnings
 	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
 	if err != nil {
 		return nil, err

@@ -230,7 +230,7 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		} else if conflict != nil {
 			row.Problems = append(row.Problems, "different history from "+ms.node.id)
 		}
-		row.Warnings = clockWarnings(skews[m.Id])
+		row.Warnings = append(row.Warnings, clockWarnings(skews[m.Id])...)
 		rows = append(rows, row)
 	}
 	return rows

@@ -371,6 +371,9 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		KnowsApp: true,
 		Time:     wallClock(),
 	}
+	if n.warnings != nil {
+		status.Warnings = n.warnings()
+	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
 		status.Leader = string(leader.serverAddress())

@@ -311,7 +311,7 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := startNode(cfg, st, files, ln, nil, log)
+	n, err := startNode(cfg, st, files, ln, nil, nil, log)
 	if err != nil {
 		t.Fatal(err)
 	}
