@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -277,17 +278,20 @@ func TestAmbiguousServer(t *testing.T) {
 	})
 	s.run(adminKey, "login", other)
 	s.run(adminKey, "login", n.url)
-	warning := "confman: using " + host + ", the server from your last login\n"
-	code, out, stderr := s.run("", "set", "ambiguous", "A=2")
-	if code != 0 || !strings.HasSuffix(out, suffix) || stderr != warning {
-		t.Errorf("two logins: got exit code %d, %q, %q; want 0, suffix %q and %q", code, out, stderr, suffix, warning)
+	if got := s.mustRun("set", "ambiguous", "A=2", "B=2"); !strings.HasSuffix(got, suffix) {
+		t.Errorf("two logins: got %q, want suffix %q", got, suffix)
 	}
-	s.wantInTerminal(0, "nothing to change", func(printed string) string {
-		if strings.HasSuffix(printed, "[y/N] ") && strings.Contains(printed, "using "+host) {
-			return "y\n"
+	for _, line := range []string{"set ambiguous A=2", "copy -y ambiguous ambiguous-copy", "rm -y ambiguous B",
+		"key add ambiguous", "key set ambiguous -expires 1d", "key rm ambiguous"} {
+		code, out, stderr := s.run("", strings.Fields(line)...)
+		if code != 0 || strings.Count(out+stderr, host) != 1 {
+			t.Errorf("%s: got exit code %d, %q, %q; want the server named once", line, code, out, stderr)
 		}
-		return ""
-	}, "undo", "ambiguous@-0s", "A")
+	}
+	out := s.wantInTerminal(0, " at "+host, replyTo("[y/N] ", "y\n"), "copy", "ambiguous-copy", "ambiguous")
+	if beforePrompt, _, _ := strings.Cut(out, "[y/N] "); !strings.Contains(beforePrompt, host) {
+		t.Errorf("got %q, want the server named before the prompt", out)
+	}
 
 	// A stopped server has left its data in the current directory.
 	nodeDir := filepath.Join(s.dir, "data", "node1")
@@ -412,9 +416,80 @@ func TestReplacedCA(t *testing.T) {
 	n.start()
 	c.waitReady()
 	n.put(t, "app", "LEVEL", "second")
-	svc.waitForStderr("unknown authority")
+	svc.waitForStderr("CONFMAN_CA")
 	s.replaceFile("ca.crt", replacement)
 	svc.waitForNote("second")
+}
+
+// TestCertificateExpiry checks the warning before a certificate expires, and the error afterwards.
+func TestCertificateExpiry(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
+	var selfSigned *testCert
+	ca := selfSigned.issue(t, caNamePrefix+"127.0.0.1", nil)
+	issue := func(remaining time.Duration) (date string) {
+		leaf := ca.issue(t, "api", func(c *x509.Certificate) {
+			c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")}
+			c.NotAfter = time.Now().Add(remaining)
+		})
+		leaf.write(t, certFile, keyFile, ca)
+		return leaf.cert.NotAfter.Format(time.DateOnly)
+	}
+	date := issue(13 * day)
+	c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
+	c.expectedErrors = []string{"API certificate"}
+	n := c.nodes[0]
+	n.url = "https://" + n.api
+	c.start()
+	s := newShell(t, readerKey, n)
+	s.writeText("ca.crt", encodeCertificates(ca.cert))
+	s.env = append(s.env, "CONFMAN_CA="+filepath.Join(s.dir, "ca.crt"))
+
+	for _, args := range [][]string{{"status"}, {"backup", "file"}} {
+		code, _, stderr := s.run("", args...)
+		if code != 0 {
+			t.Errorf("%s: got exit code %d, want 0", args, code)
+		}
+		mustContain(t, stderr, date, "confman init 127.0.0.1")
+	}
+
+	date = issue(-time.Minute)
+	n.stop()
+	n.start()
+	c.waitReady()
+	s.wantExit(1, "", "status", date, "confman init")
+
+	issue(15 * day)
+	eventually(t, waitTimeout, func() error {
+		if code, _, stderr := s.run("", "status"); code != 0 {
+			return fmt.Errorf("got exit code %d: %s", code, stderr)
+		}
+		return nil
+	})
+	s.mustRun("status")
+	s.mustRun("backup", "file")
+}
+
+// TestUntrustedCAIsNamedOnce checks that the advice is not repeated for each node.
+func TestUntrustedCAIsNamedOnce(t *testing.T) {
+	t.Parallel()
+	var urls []string
+	for range 3 {
+		server := httptest.NewUnstartedServer(http.NotFoundHandler())
+		server.Config.ErrorLog = log.New(io.Discard, "", 0)
+		server.StartTLS()
+		defer server.Close()
+		urls = append(urls, server.URL)
+	}
+	s := newShell(t, adminKey)
+	s.env = append(s.env, "CONFMAN_URL="+strings.Join(urls, ","))
+	_, _, stderr := s.run("", "ls")
+	mustContain(t, stderr, urls...)
+	if strings.Count(stderr, "CONFMAN_CA") != 1 {
+		t.Errorf("got %q, want the advice once", stderr)
+	}
 }
 
 // TestReplacedCAKeepsRequest checks that the request which finds the new CA is sent whole.

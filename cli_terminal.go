@@ -61,6 +61,7 @@ func (c *cli) confirm(question string) error {
 	if !isTerminal(os.Stdin) {
 		return errors.New("cannot ask for confirmation: standard input is not a terminal; use -y")
 	}
+	c.warnIfAmbiguous()
 	if yes, _ := promptYesNo(os.Stdin, question, defaultNo); !yes {
 		return errDeclined
 	}

@@ -49,12 +49,15 @@ type credentials struct {
 type serverChoice struct {
 	origin       string // completes "the server ...", as in "started in this directory"
 	fromLogin    bool   // only the last login identifies the server
-	ambiguous    bool   // the user may have meant another server
+	ambiguous    bool   // the user may have meant another server, and has not been told which it is
+	hasWritten   bool   // see noteWrite
 	localDataDir string // if set, connect only while a node has this directory locked
+
+	lastLogin savedLogin // set with fromLogin
 }
 
 // selectServer chooses the server and the credentials, and configures the client for them.
-func (c *apiClient) selectServer(ctx context.Context) error {
+func (c *apiClient) selectServer() error {
 	envURL, envKey := os.Getenv("CONFMAN_URL"), os.Getenv("CONFMAN_KEY")
 	local, localErr := findLocalServer("data")
 	defaultURL := defaultServerURL
@@ -125,11 +128,8 @@ func (c *apiClient) selectServer(ctx context.Context) error {
 		c.origin = "from your last login"
 		c.fromLogin = true
 		c.ambiguous = hasOtherLogin(logins, logins[0].URLs) || skipLocal
-		if err := c.configure(logins[0]); err != nil {
-			return err
-		}
-		c.refreshNodes(ctx, logins[0])
-		return nil
+		c.lastLogin = logins[0]
+		return c.configure(logins[0])
 	}
 	c.keySource, c.origin = serviceDataDir, "managed by systemd on this machine"
 	service, err := findLocalServer(serviceDataDir)
@@ -210,7 +210,7 @@ func (t *trustTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	if loadErr := t.load(); loadErr != nil {
-		return nil, fmt.Errorf("%w; %w", err, loadErr)
+		return nil, fmt.Errorf("cannot verify the certificate: %w", loadErr)
 	}
 	again := req.Clone(req.Context())
 	if req.GetBody != nil {
@@ -244,11 +244,22 @@ func (c *apiClient) warnIfAmbiguous() {
 	}
 }
 
-// serverSuffix returns " at HOST" if only the last login identifies the server, and otherwise "".
+// noteWrite must follow each write. If only the last login identifies the server, most results name
+// it with serverSuffix, so runCommand warns at the end if none has.
+func (c *apiClient) noteWrite() {
+	c.hasWritten = true
+	if !c.fromLogin {
+		c.warnIfAmbiguous()
+	}
+}
+
+// serverSuffix returns " at HOST" if only the last login identifies the server, and otherwise "". The
+// caller must print it, because it takes the place of the warning of warnIfAmbiguous.
 func (c *apiClient) serverSuffix() string {
 	if !c.fromLogin {
 		return ""
 	}
+	c.ambiguous = false
 	return " at " + stripScheme(c.urls[0])
 }
 
@@ -543,7 +554,11 @@ const nodeRefreshInterval = 24 * time.Hour
 
 // refreshNodes updates the discovered nodes of a login once a day, so that the client can fail over
 // to nodes that were added later. Errors are ignored, because the next command tries again.
-func (c *apiClient) refreshNodes(ctx context.Context, login savedLogin) {
+func (c *apiClient) refreshNodes(ctx context.Context) {
+	if !c.fromLogin {
+		return
+	}
+	login := c.lastLogin
 	if time.Since(login.NodesFetched) < nodeRefreshInterval || !allHTTPS(login.URLs) {
 		return
 	}

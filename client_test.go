@@ -4,10 +4,12 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"io"
 	"log"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httptrace"
@@ -451,5 +453,52 @@ func TestHideCredentials(t *testing.T) {
 	}
 	if _, err := parseServerSpec(key); err == nil {
 		t.Error("a private key was accepted as a host name")
+	}
+}
+
+// TestRepeatedFailureReadsTheSame checks what keeps a retry loop from logging every attempt.
+func TestRepeatedFailureReadsTheSame(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var selfSigned *testCert
+		expired := selfSigned.issue(t, "api", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
+		early := selfSigned.issue(t, "api", func(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Hour) })
+		attempt := func(port int) (texts []string) {
+			_, tooLate := expired.cert.Verify(x509.VerifyOptions{Roots: x509.NewCertPool()})
+			_, tooEarly := early.cert.Verify(x509.VerifyOptions{Roots: x509.NewCertPool()})
+			broken := &net.OpError{Op: "read", Net: "tcp", Source: &net.TCPAddr{Port: port}, Addr: &net.TCPAddr{Port: 53}, Err: io.EOF}
+			for _, err := range []error{tooLate, tooEarly, broken, &net.DNSError{Name: "api", Err: broken.Error()}} {
+				texts = append(texts, describeConnectionFailure(err))
+			}
+			return texts
+		}
+		first := attempt(40001)
+		time.Sleep(time.Second)
+		second := attempt(40002)
+		if !slices.Equal(first, second) || len(uniqueStrings(first)) != len(first) {
+			t.Errorf("got %q and then %q, want one text for each cause", first, second)
+		}
+	})
+}
+
+// TestCheckOnline checks that addresses which drop packets neither add up, nor hide a node.
+func TestCheckOnline(t *testing.T) {
+	t.Parallel()
+	for last, wantOnline := range map[string]bool{"http://c": false, "http://up": true} {
+		synctest.Test(t, func(t *testing.T) {
+			dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+				if address == "up:80" { // it accepts the connection, and is slow from then on
+					httptrace.ContextClientTrace(ctx).ConnectDone(network, address, nil)
+				}
+				<-t.Context().Done()
+				return nil, io.EOF
+			}
+			c := apiClient{urls: []string{"http://a", "http://b", last}, http: &http.Client{Transport: &http.Transport{DialContext: dial}}}
+			start := time.Now()
+			err := c.checkOnline(t.Context())
+			if took := time.Since(start); (err == nil) != wantOnline || took >= 3*time.Second {
+				t.Errorf("%s: got %v after %v", last, err, took)
+			}
+		})
 	}
 }

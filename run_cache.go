@@ -47,9 +47,14 @@ type layers []layer
 const cacheWarning = "cannot cache the settings for offline starts: %v"
 
 // initialLayers fetches, caches and decrypts the settings of all namespaces. If no node responds in
-// time, it falls back to the cache.
-func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (ls layers, err error) {
+// time, it falls back to the cache. With skipWait, it does so as soon as no node accepts a connection.
+func (c *apiClient) initialLayers(ctx context.Context, namespaces references, skipWait bool) (ls layers, err error) {
 	refreshNodes := c.addCachedNodes(ctx)
+	if skipWait {
+		if cached := c.cacheIfOffline(ctx, namespaces); cached != nil {
+			return cached, nil
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
@@ -61,11 +66,7 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 		if cacheErr != nil {
 			return nil, fmt.Errorf("%w; cannot start without cached settings for %s", err, namespaces)
 		}
-		oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
-		warnf("%v; starting with cached settings from %s", err, formatAge(time.Since(oldest.At)))
-		for _, l := range cached {
-			printNotes(l.notes)
-		}
+		warnCachedStart(cached, err)
 		return cached, nil
 	}
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
@@ -79,10 +80,36 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 	return ls, nil
 }
 
+// cacheIfOffline returns the cached settings if no node accepts a connection, and otherwise nil.
+func (c *apiClient) cacheIfOffline(ctx context.Context, namespaces references) layers {
+	cached, err := c.readCache(namespaces)
+	if err != nil {
+		return nil
+	}
+	err = c.checkOnline(ctx)
+	if err == nil {
+		return nil
+	}
+	warnCachedStart(cached, err)
+	return cached
+}
+
+// warnCachedStart says why the application starts with cached settings, and how old they are.
+func warnCachedStart(cached layers, cause error) {
+	oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
+	warnf("%v; starting with cached settings from %s", cause, formatAge(time.Since(oldest.At)))
+	for _, l := range cached {
+		printNotes(l.notes)
+	}
+}
+
 // addCachedNodes lets a host that is given one node, as by a sign-in link, fail over to the others.
 // Call refresh once the cluster has responded: it discovers them again if a day has passed.
 func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
-	if c.fromLogin || !allHTTPS(c.urls) { // see refreshNodes and discoverNodes
+	if c.fromLogin {
+		return func() { c.refreshNodes(ctx) }
+	}
+	if !allHTTPS(c.urls) { // see discoverNodes
 		return func() {}
 	}
 	given, cached := c.urls, savedLogin{}

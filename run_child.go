@@ -51,6 +51,37 @@ func environWith(env map[string]string) []string {
 	return environ
 }
 
+// overriddenVariables returns the sorted names of the inherited variables that have another value
+// in env, except for those that the command sets with "env NAME=VALUE".
+func overriddenVariables(command []string, env map[string]string) (names []string) {
+	for name, value := range env {
+		inherited, ok := os.LookupEnv(name)
+		isOverridden := ok && inherited != value
+		if isOverridden && !setsVariable(command, name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// setsVariable reports whether a command starts with "env", and an assignment to name.
+func setsVariable(command []string, name string) bool {
+	if filepath.Base(command[0]) != "env" {
+		return false
+	}
+	for _, arg := range command[1:] {
+		assigned, _, isAssignment := strings.Cut(arg, "=")
+		if !isAssignment {
+			break
+		}
+		if assigned == name {
+			return true
+		}
+	}
+	return false
+}
+
 // lookPathIn searches the directories in path for command. It returns command if there is no match.
 func lookPathIn(path, command string) string {
 	if strings.ContainsRune(command, os.PathSeparator) {

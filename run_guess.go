@@ -16,9 +16,10 @@ import (
 //
 // A nil *jobDetector, as when a flag has decided, never detects a job and has no doubts.
 type jobDetector struct {
-	in      *instance
-	notices *noticeQueue
-	ticker  <-chan time.Time
+	in         *instance
+	notices    *noticeQueue
+	ticker     <-chan time.Time
+	onTerminal bool // see runOptions
 
 	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
 	inputArrived func() bool // set if stdin is a pipe or a socket
@@ -30,8 +31,8 @@ type jobDetector struct {
 }
 
 // newJobDetector must be called before the child starts.
-func newJobDetector(in *instance, notices *noticeQueue) *jobDetector {
-	d := &jobDetector{in: in, notices: notices, ticker: time.Tick(time.Second), stdinOffset: -1}
+func newJobDetector(in *instance, notices *noticeQueue, onTerminal bool) *jobDetector {
+	d := &jobDetector{in: in, notices: notices, ticker: time.Tick(time.Second), onTerminal: onTerminal, stdinOffset: -1}
 	if stdoutIsOutputFile() {
 		d.reason = "writes to a file"
 	}
@@ -74,7 +75,7 @@ func (d *jobDetector) check() {
 			d.reason = "reads a file"
 		}
 	}
-	if d.inputArrived != nil && d.inputArrived() {
+	if d.hasInput() {
 		d.reason = "reads its input"
 	}
 	if childUsesTerminal() {
@@ -84,24 +85,38 @@ func (d *jobDetector) check() {
 
 func (d *jobDetector) isJob() bool { return d != nil && d.reason != "" }
 
-// announce tells the user the guess, unless they have been told already.
+// announce tells the user the guess, unless they have been told already. A terminal gets only the
+// first guess, and learns of a later one from warnMissedChange.
 func (d *jobDetector) announce() {
 	if d == nil {
 		return
 	}
-	guess := "a service, which a change restarts"
-	reason := d.reason
-	if reason == "" && d.inputArrived != nil && d.inputArrived() { // as check will find once a child has started
-		reason = "reads its input"
+	if d.onTerminal && d.announced != "" {
+		return
 	}
-	if reason != "" {
-		guess = "a job that ignores changes, because it " + reason
-	}
-	if guess != d.announced {
+	if guess := d.describeGuess(); guess != d.announced {
 		d.announced = guess
-		d.notices.add("guessing that this is %s; %s", guess, modeHint)
+		d.notices.add("%s", guess)
 	}
 }
+
+func (d *jobDetector) describeGuess() string {
+	reason := d.reason
+	if reason == "" && d.hasInput() { // as check will find once a child has started
+		reason = "reads its input"
+	}
+	switch {
+	case d.onTerminal && reason == "":
+		return "a change restarts this command, unless it is interactive; -once prevents that"
+	case d.onTerminal:
+		return "this command ignores changes, because it " + reason
+	case reason == "":
+		return "guessing that this is a service, which a change restarts; " + modeHint
+	}
+	return "guessing that this is a job that ignores changes, because it " + reason + "; " + modeHint
+}
+
+func (d *jobDetector) hasInput() bool { return d.inputArrived != nil && d.inputArrived() }
 
 // noteRestart records that the command has been restarted for a change, now or in an earlier run.
 func (d *jobDetector) noteRestart() {
@@ -115,7 +130,7 @@ func (d *jobDetector) isUnproven() bool { return d != nil && !d.wasRestarted }
 
 // restartHint returns what to append to the notice of a restart.
 func (d *jobDetector) restartHint() string {
-	if d.isUnproven() {
+	if d.isUnproven() && !d.onTerminal {
 		return "; " + modeHint
 	}
 	return ""
@@ -159,8 +174,12 @@ func (d *jobDetector) warnMissedChange() {
 		return
 	}
 	d.owesWarning = false
+	hint := modeHint
+	if d.onTerminal {
+		hint = "run it again to get the change"
+	}
 	if in := d.in; !in.latest.sameOutput(in.current) {
 		warnf("%s changed, but the application %s and will not be restarted; %s",
-			in.latest.describeChange(in.current, in.namespaces), d.reason, modeHint)
+			in.latest.describeChange(in.current, in.namespaces), d.reason, hint)
 	}
 }
