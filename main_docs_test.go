@@ -127,7 +127,7 @@ func TestManualNames(t *testing.T) {
 	}
 
 	tests := strings.Join(found(sources(t, true), `func (Test\w+)`), " ")
-	for _, name := range found(text(t, "CONTRIBUTING.md"), `-run (\w+)`) {
+	for _, name := range found(text(t, "CONTRIBUTING.md"), `-run ([A-Z][a-z]\w*)`) {
 		if !strings.Contains(tests, name) {
 			t.Errorf("CONTRIBUTING.md uses -run %s, which matches no test", name)
 		}
@@ -238,6 +238,20 @@ func anchors(t *testing.T, page string) (all []string) {
 		all = append(all, strings.ReplaceAll(anchor, " ", "-"))
 	}
 	return all
+}
+
+// TestManualPastesIntoZsh checks that no command has a comment. An interactive zsh takes one for
+// arguments, unless the user has set INTERACTIVE_COMMENTS.
+func TestManualPastesIntoZsh(t *testing.T) {
+	t.Parallel()
+	quoted := regexp.MustCompile(`(?s)<<'?(END|EOF)'?.*?\n(END|EOF)\n|'[^']*'|"[^"]*"`)
+	for _, page := range append(pages(t), glob(t, "testdata/*/README.md")...) {
+		for _, block := range found(text(t, page), "(?s)```(?:sh|console)\n(.*?)```") {
+			for _, comment := range found(quoted.ReplaceAllString(block, "x\n"), `(?:^|\s)(#.*)`) {
+				t.Errorf("%s: move this comment out of the command: %s", page, comment)
+			}
+		}
+	}
 }
 
 // TestManualLinks checks that every link, anchor and file name resolves: in the manual, and where
