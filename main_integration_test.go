@@ -97,12 +97,8 @@ go() {
 	esac
 }
 `,
-	// The docker stub prints what the example's container would, if Compose passes the variable on.
-	"docs/first-week.md": `
-go() { :; }
-printf '#!/bin/sh\ngrep -q "environment:.*DB_POOL" ~/first-week/compose.yaml && printenv DB_POOL\n' >docker
-chmod +x docker
-`,
+	"docs/first-week.md":             firstWeekScript,
+	"docs/concepts.md":               "export TMPDIR=$PWD\n", // the page starts its own server
 	"docs/reference/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	"docs/http.md":                   "REPOSITORY=$OLDPWD\n" + singleNodeScript,
 	"docs/operations.md":             threeNodesScript,
@@ -150,6 +146,45 @@ kubectl() {
 `,
 	"": singleNodeScript,
 }
+
+// firstWeekScript makes one machine play a laptop and a server, each with its own home directory. The
+// CLI runs on a terminal, and the link that it has printed last takes the place of a placeholder. The
+// npm stub records its settings in the file "received".
+const firstWeekScript = "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + shopProgramScript + `
+set +e
+unset CI
+mkdir -p laptop/shop server /etc/cron.d
+printf '%s\n' DB_NAME=shop DB_POOL=10 DB_PASSWORD=dev-password >laptop/shop/.env
+printf '%s\n' DB_NAME=shop DB_POOL=50 DB_PASSWORD=production-password >laptop/shop/.env.production
+printf '#!/bin/sh\necho $DB_PASSWORD $DB_NAME $DB_POOL >>received\n' >npm
+chmod +x npm
+printed=$PWD/printed
+onLaptop() { HOME=$REPOSITORY/laptop; cd ~/shop; }
+onServer() { HOME=$REPOSITORY/server; cd; }
+go() { :; }
+runCronJob() { env -i HOME="$HOME" CONFMAN_NODE="$CONFMAN_NODE" sh -c "$(cut -d ' ' -f 7- /etc/cron.d/confman)"; }
+lastLink() { grep -o 'http[^ ]*#key=[^[:space:]]*' "$printed" | tail -1; }
+echo() { if [[ $* = *SHOP-LINK ]]; then builtin echo "${1/SHOP-LINK/$(lastLink)}"; else builtin echo "$@"; fi; }
+confman() {
+	case $1 in
+	-data)
+		"$REPOSITORY/confman" "$@" >"$printed" 2>&1 & laptopServer=$!
+		until grep -qs ^curl "$printed"; do sleep 0.1; done
+		cat "$printed"
+		return ;;
+	login) set -- login "$(lastLink)" ;;
+	esac
+	if [[ -p /dev/stdin || ! /dev/stdout -ef /dev/stderr ]]; then command confman "$@"; return; fi
+	SHELL=/bin/bash script -qefc "confman ${*@Q}" /dev/null | tee -a "$printed"
+}
+systemctl() {
+	command systemctl "$@"
+	[ "$1" != restart ] || until curl -sfk https://10.0.1.10:5000/health/ready >/dev/null; do sleep 0.1; done
+}
+installPackage
+systemctl stop confman # the laptop's server needs its port
+onLaptop
+`
 
 // threeNodesScript makes one machine play all three nodes. It has their addresses, copies of the
 // system directories, and a systemctl stub that runs the unit as its user. "enable --now" and

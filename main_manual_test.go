@@ -97,7 +97,7 @@ func TestManualCommands(t *testing.T) {
 		if len(blocks) == 0 {
 			return
 		}
-		needRoot := []string{"docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
+		needRoot := []string{"docs/first-week.md", "docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
 		if slices.Contains(needRoot, page) && os.Getuid() != 0 {
 			t.Fatal("need root to create users and to mount system directories")
 		}
@@ -138,6 +138,41 @@ until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
 		outputs[i] = regexp.MustCompile(`.* level=WARN .*\n|.*(in use|is taken).*\n`).ReplaceAllString(outputs[i], "") // about the port and the directory
 	}
 	checkBlockOutputs(t, "README.md", blocks, outputs)
+}
+
+// TestManualNewAddress restores the server of the first guide at another address, both as the manual
+// says and as init advises after it has added a node. The old link works with the new address.
+func TestManualNewAddress(t *testing.T) {
+	t.Parallel()
+	_, section, _ := strings.Cut(text(t, "docs/recovery.md"), "\n## Disaster recovery\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	restore := ""
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		restore += block[1]
+	}
+	moves := map[string]string{
+		"manual": found(section, "(?s)```console\n(.*?)```")[0],
+		"init":   "confman init 10.0.1.20\nsed -i '/node2/d; s/10.0.1.10/10.0.1.20/' /etc/confman/confman.json\n",
+	}
+	const loseServer = `
+onServer
+confman init 10.0.1.10
+systemctl restart confman
+confman login LINK
+confman set web GREETING=hello
+confman backup confman.backup
+ip addr del 10.0.1.10/24 dev cable
+ip addr add 10.0.1.20/24 dev cable
+sed -i s/10.0.1.10/10.0.1.20/ "$printed"
+`
+	const awaitServer = "until curl -sfk https://10.0.1.20:5000/health/ready; do sleep 0.1; done\nconfman login LINK\n"
+	runConcurrently(t, []string{"manual", "init"}, func(t *testing.T, way string) {
+		blocks := []manualBlock{
+			{text: loseServer + moves[way] + restore + awaitServer, hidden: true},
+			{text: "confman set web GREETING=again\n", output: "...\n- GREETING=hello\n...\n1 changed, revision ... at 10.0.1.20:5000\n"},
+		}
+		checkBlockOutputs(t, "docs/recovery.md", blocks, runBlocks(t, blocks, firstWeekScript))
+	})
 }
 
 // runBlocks runs the setup script and then the blocks in new Linux namespaces. It returns the
