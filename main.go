@@ -488,7 +488,7 @@ func openListeners(cfg *config, log *slog.Logger) (api, peers net.Listener, err 
 	self := &cfg.Cluster.Nodes[0]
 	for tried := 0; ; tried++ {
 		api, peers, err = listenBoth(host, cfg.self())
-		if !errors.Is(err, syscall.EADDRINUSE) || !mayMove || tried == 100 {
+		if !isPortInUse(err) || !mayMove || tried == 100 {
 			return api, peers, err
 		}
 		self.ApiPort += 2
@@ -514,11 +514,11 @@ func listenBoth(host string, node nodeConfig) (api, peers net.Listener, err erro
 // listen is net.Listen with advice for the common errors.
 func listen(host string, port int) (net.Listener, error) {
 	ln, err := net.Listen("tcp", hostPort(host, port))
-	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+	if errors.Is(err, errnoAddrNotAvail) {
 		return nil, fmt.Errorf("%w; use an address of this machine in Cluster.Nodes, or set Cluster.Listen", err)
 	}
-	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, fmt.Errorf(`%w; run "ss -ltnp" as root to find the process that uses it`, err)
+	if isPortInUse(err) {
+		return nil, fmt.Errorf("%w; %s", err, advicePortInUse)
 	}
 	return ln, err
 }

@@ -10,8 +10,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"slices"
 )
+
+const isWindows = runtime.GOOS == "windows"
 
 // errUsage matches every error in the arguments or the configuration file. These exit with status
 // 2.

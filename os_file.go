@@ -165,6 +165,9 @@ func stagedPrefix(path string) string {
 
 // lockStaged locks a staged file until the result is closed.
 func lockStaged(path string) (*os.File, error) {
+	if isWindows { // the open file could not be renamed
+		return nil, errors.ErrUnsupported
+	}
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -187,7 +190,7 @@ func removeAbandoned(path string) {
 			continue
 		}
 		// Windows has no such locks, but refuses to remove a file that is being written.
-		if lock, err := lockStaged(dir + e.Name()); err == nil || runtime.GOOS == "windows" {
+		if lock, err := lockStaged(dir + e.Name()); err == nil || isWindows {
 			os.Remove(dir + e.Name())
 			lock.Close()
 		}
@@ -290,7 +293,7 @@ func fileExists(name string) bool {
 
 // syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
 func syncDir(dir string) error {
-	if runtime.GOOS == "windows" {
+	if isWindows {
 		return nil
 	}
 	return syncFile(dir)
@@ -298,7 +301,11 @@ func syncDir(dir string) error {
 
 // syncFile flushes a file to disk, including data written by other processes.
 func syncFile(path string) error {
-	f, err := os.Open(path)
+	access := os.O_RDONLY
+	if isWindows { // flushing requires write access
+		access = os.O_RDWR
+	}
+	f, err := os.OpenFile(path, access, 0)
 	if err != nil {
 		return err
 	}

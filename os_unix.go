@@ -18,6 +18,18 @@ import (
 	"golang.org/x/term"
 )
 
+// These errors have other numbers on Windows.
+const (
+	errnoAddrNotAvail = syscall.EADDRNOTAVAIL
+	errnoConnRefused  = syscall.ECONNREFUSED
+	errnoConnReset    = syscall.ECONNRESET
+	errnoDiskFull     = syscall.ENOSPC
+)
+
+const advicePortInUse = `run "ss -ltnp" as root to find the process that uses it`
+
+func isPortInUse(err error) bool { return errors.Is(err, syscall.EADDRINUSE) }
+
 // hardenProcess makes new files private, and keeps the keys in this process's memory out of core
 // dumps and away from other processes.
 func hardenProcess() {

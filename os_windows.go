@@ -1,5 +1,4 @@
-// This file holds the Windows versions of the functions in os_unix.go. The server does not run on
-// Windows, so those that only it needs are stubs.
+// This file holds the Windows versions of the functions in os_unix.go.
 
 package main
 
@@ -15,6 +14,21 @@ import (
 
 	"golang.org/x/sys/windows"
 )
+
+// Windows never returns the numbers that package syscall defines for these errors.
+const (
+	errnoAddrNotAvail = windows.WSAEADDRNOTAVAIL
+	errnoConnRefused  = windows.WSAECONNREFUSED
+	errnoConnReset    = windows.WSAECONNRESET
+	errnoDiskFull     = windows.ERROR_DISK_FULL
+)
+
+const advicePortInUse = `run "netstat -ano" to find the process that uses it`
+
+// isPortInUse includes a port that is bound exclusively, or that Hyper-V has reserved.
+func isPortInUse(err error) bool {
+	return errors.Is(err, windows.WSAEADDRINUSE) || errors.Is(err, windows.WSAEACCES)
+}
 
 func hardenProcess() {}
 
@@ -32,13 +46,28 @@ func maxOpenFiles() (uint64, error) { return 0, errors.ErrUnsupported }
 
 func maxAddressSpace() uint64 { return math.MaxUint64 }
 
-func tryLockFile(*os.File) error { return errors.ErrUnsupported }
+// tryLockFile locks a byte beyond the end of f, because other processes cannot read a locked range.
+func tryLockFile(f *os.File) error {
+	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY
+	err := windows.LockFileEx(windows.Handle(f.Fd()), flags, 0, 1, 0, &windows.Overlapped{OffsetHigh: 1})
+	if err == windows.ERROR_LOCK_VIOLATION {
+		return syscall.EWOULDBLOCK
+	}
+	return err
+}
 
-func checkReadable(string) error { return errors.ErrUnsupported }
+func checkReadable(string) error { return nil }
 
 func haveSameOwner(string, string) bool { return true }
 
-func freeBytes(string) (uint64, error) { return 0, errors.ErrUnsupported }
+func freeBytes(dir string) (free uint64, _ error) {
+	name, err := windows.UTF16PtrFromString(dir)
+	if err != nil {
+		return 0, err
+	}
+	err = windows.GetDiskFreeSpaceEx(name, &free, nil, nil)
+	return free, err
+}
 
 func hasHardLinks(fs.FileInfo) bool { return false }
 

@@ -21,7 +21,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 )
 
@@ -209,7 +208,7 @@ func (nw *network) acceptHandshake(c *peerConn) (queue chan net.Conn, err error)
 // unauthenticated clients cannot flood the log.
 func (nw *network) logRejected(raw net.Conn, err error) {
 	routine := nw.ctx.Err() != nil || errors.Is(err, errRaftNotStarted) ||
-		errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
+		errors.Is(err, io.EOF) || errors.Is(err, errnoConnReset)
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	if routine || time.Since(nw.lastWarning) < 10*time.Second {

@@ -225,7 +225,7 @@ func (d *disk) reserveCopy() (release func(), err error) {
 
 // withDiskFullAdvice adds the next step to err if it reports a full disk.
 func withDiskFullAdvice(err error) error {
-	if errors.Is(err, syscall.ENOSPC) {
+	if errors.Is(err, errnoDiskFull) {
 		return fmt.Errorf("%w; %s", err, adviceCheckDisk)
 	}
 	return err
