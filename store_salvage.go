@@ -207,13 +207,20 @@ func mirrorRaftFiles(dir, work string) error {
 			return err
 		case entry.IsDir():
 			return os.Mkdir(filepath.Join(work, name), 0o700)
+		case isWindows: // creating a symbolic link requires a privilege
+			return copyIfExists(dir, work, name)
 		}
 		return os.Symlink(filepath.Join(dir, name), filepath.Join(work, name))
 	})
 	if err != nil {
 		return err
 	}
-	from, err := os.Open(filepath.Join(dir, "raft.db"))
+	return copyIfExists(dir, work, "raft.db")
+}
+
+// copyIfExists copies the file name from dir to work.
+func copyIfExists(dir, work, name string) error {
+	from, err := os.Open(filepath.Join(dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -221,7 +228,7 @@ func mirrorRaftFiles(dir, work string) error {
 		return err
 	}
 	defer from.Close()
-	to, err := createPrivate(filepath.Join(work, "raft.db"))
+	to, err := createPrivate(filepath.Join(work, name))
 	if err != nil {
 		return err
 	}
