@@ -797,8 +797,7 @@ func (c *config) logWarnings(log *slog.Logger) {
 	}
 	hasSecret := c.hasSecret() || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
 		slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
-	info, err := os.Stat(c.file)
-	if hasSecret && err == nil && info.Mode()&othersRead != 0 {
+	if hasSecret && othersMay(c.file, othersRead) {
 		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+c.file)
 	}
 }

@@ -86,7 +86,7 @@ func (c *certReloader) reload() error {
 	c.pair = pair
 	c.log.Info("API certificate loaded",
 		"subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
-	if info, err := os.Stat(c.keyFile); err == nil && info.Mode().Perm()&0o007 != 0 {
+	if othersMay(c.keyFile, 0o007) {
 		c.log.Warn("the API's private key is world-readable; run chmod o= " + c.keyFile)
 	}
 	return nil

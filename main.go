@@ -114,8 +114,6 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 	case cfg.flags.checkOnly:
 		printCheck(stdout, cfg)
 		return nil
-	case runtime.GOOS == "windows":
-		return errors.New("the server does not run on Windows; start it on Linux and set CONFMAN_URL to its address")
 	case cfg.flags.restoreFile != "":
 		return restoreBackup(cfg, stdout)
 	case cfg.flags.salvageFile != "":
@@ -476,6 +474,10 @@ func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 	}
 	key := cfg.Auth.ApiKeys[0].Key
 	fmt.Fprintf(w, "admin key %s, saved in %s\nopen %s\n", key, path, signInLink(baseURL, key, chain))
+	if isWindows { // the example needs a POSIX shell
+		fmt.Fprintf(w, "run \"%s -h\" to list the commands\n", programName())
+		return
+	}
 	fmt.Fprintf(w, "run \"%s -h\" to list the commands, or try the HTTP API:\n", programName())
 	fmt.Fprintf(w, `curl -X PUT %s-H 'X-API-Key: %s' -d '{"value":"hello"}' %s/api/v1/config/demo/greeting`+"\n", caFlag, key, baseURL)
 }
@@ -564,8 +566,11 @@ func version() string {
 // programName returns the shell command that runs this program again. Under "go run", os.Args[0] is
 // a temporary file.
 func programName() string {
-	if strings.Contains(os.Args[0], "/go-build") {
+	if strings.Contains(filepath.ToSlash(os.Args[0]), "/go-build") {
 		return "go run ."
+	}
+	if isWindows { // its shells do not run a name in single quotes
+		return os.Args[0]
 	}
 	return shellQuote(os.Args[0])
 }

@@ -200,6 +200,15 @@ func removeAbandoned(path string) {
 // othersRead is the permission that lets every user read a file.
 const othersRead = 0o004
 
+// othersMay reports whether every user has any of the given permissions. Windows has no such bits.
+func othersMay(path string, permissions fs.FileMode) bool {
+	if isWindows {
+		return false
+	}
+	info, err := os.Stat(path)
+	return err == nil && info.Mode()&permissions != 0
+}
+
 // createPrivate creates or truncates a file. Only the owner can read a new one.
 func createPrivate(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -316,7 +325,7 @@ func syncFile(path string) error {
 // withChownHint adds advice to a permission error in one of the user's own directories. The usual
 // cause is that "sudo confman login" created the directory as root.
 func withChownHint(dir string, err error) error {
-	if !errors.Is(err, fs.ErrPermission) {
+	if isWindows || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
 	for !fileExists(dir) && dir != filepath.Dir(dir) {

@@ -338,7 +338,7 @@ func checkDirAccess(dir string) error {
 			return checkReadable(path)
 		})
 	}
-	if !errors.Is(err, fs.ErrPermission) {
+	if isWindows || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
 	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
