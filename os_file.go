@@ -202,11 +202,8 @@ const othersRead = 0o004
 
 // othersMay reports whether every user has any of the given permissions. Windows has no such bits.
 func othersMay(path string, permissions fs.FileMode) bool {
-	if isWindows {
-		return false
-	}
 	info, err := os.Stat(path)
-	return err == nil && info.Mode()&permissions != 0
+	return !isWindows && err == nil && info.Mode()&permissions != 0
 }
 
 // createPrivate creates or truncates a file. Only the owner can read a new one.
