@@ -10,7 +10,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -71,7 +70,7 @@ func (c *cli) confirm(question string) error {
 // promptOnTTY prompts on the controlling terminal, so it works while standard input is a file.
 func promptOnTTY(question, choices string) (bool, error) {
 	name := "/dev/tty"
-	if runtime.GOOS == "windows" {
+	if isWindows {
 		name = "CONIN$"
 	}
 	tty, err := os.Open(name)
@@ -319,7 +318,7 @@ func tableCell(text string, maxBytes int) string {
 // reports whether it did. An existing file keeps its mode, which after a checkout is typically 0644.
 func warnIfExposed(name string) bool {
 	info, err := os.Stat(name)
-	if err != nil || name == "-" || isStream(name, info) || info.Mode()&othersRead == 0 || runtime.GOOS == "windows" {
+	if err != nil || name == "-" || isStream(name, info) || info.Mode()&othersRead == 0 || isWindows {
 		return false
 	}
 	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,

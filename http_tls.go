@@ -279,7 +279,7 @@ func checkValidity(leaf *x509.Certificate) error {
 // minimal container. Importing package fallback would do the same, but it parses every root at
 // each start, which adds about a quarter to the CPU time of a short command.
 func installFallbackRoots() {
-	if runtime.GOOS == "darwin" || runtime.GOOS == "windows" {
+	if runtime.GOOS == "darwin" || isWindows {
 		return // the system verifies certificates
 	}
 	if info, err := os.Stat("/etc/ssl/certs/ca-certificates.crt"); err == nil && info.Size() > 0 {
