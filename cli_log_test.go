@@ -69,7 +69,7 @@ func TestForwarderTimeout(t *testing.T) {
 	waitForChildExit := func() {
 		pid, _ := strconv.Atoi(s.waitForText("pid", `\d+`))
 		eventually(t, waitTimeout, func() error {
-			if p, err := readProcess(pid); err == nil && !p.zombie {
+			if isProcessAlive(pid) {
 				return errors.New("the command's child is still running")
 			}
 			return nil

@@ -178,21 +178,6 @@ var diskTempDir = os.TempDir()
 // withIntegration reports whether the integration tests are compiled in.
 var withIntegration bool
 
-// useRAMDisk moves temporary files to /dev/shm if that is large enough and allows executables.
-// Otherwise most of the suite's time goes into waiting for fsync. An explicit TMPDIR is respected.
-// Benchmarks and integration tests always use the disk.
-func useRAMDisk() {
-	if withIntegration || os.Getenv("TMPDIR") != "" || flag.Lookup("test.bench").Value.String() != "" {
-		return
-	}
-	const ramDisk, minFree = "/dev/shm", 4 << 30
-	var stat unix.Statfs_t
-	err := unix.Statfs(ramDisk, &stat)
-	if err == nil && stat.Flags&(unix.ST_NOEXEC|unix.ST_RDONLY) == 0 && stat.Bavail*uint64(stat.Bsize) >= minFree {
-		os.Setenv("TMPDIR", ramDisk)
-	}
-}
-
 // childRuntimeEnv tunes the Go runtime of nodes and CLI processes. Dozens of them run at once, so
 // more threads and frequent garbage collections only waste CPU time. The race detector, benchmarks
 // and integration tests get the defaults.

@@ -4,9 +4,7 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -20,7 +18,6 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
-	"golang.org/x/sys/unix"
 )
 
 // A shell runs the CLI as a subprocess, with its own directory and environment.
@@ -129,15 +126,17 @@ func (s *shell) mustFailAfterPreview(t *testing.T, wantCode int, phrase string, 
 // openTerminal opens a pseudoterminal. The test types on ptmx, and the program uses tty.
 func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	tb.Helper()
-	ptmx, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	// os.OpenFile would add it to Go's poller, which cannot watch it on macOS.
+	fd, err := syscall.Open("/dev/ptmx", syscall.O_RDWR|syscall.O_NOCTTY|syscall.O_CLOEXEC, 0)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	number, err := unix.IoctlGetInt(int(ptmx.Fd()), unix.TIOCGPTN)
-	if err = cmp.Or(err, unix.IoctlSetPointerInt(int(ptmx.Fd()), unix.TIOCSPTLCK, 0)); err != nil {
+	ptmx = os.NewFile(uintptr(fd), "/dev/ptmx")
+	path, err := unlockTerminal(fd)
+	if err != nil {
 		tb.Fatal(err)
 	}
-	tty, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
+	tty, err = os.OpenFile(path, os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json"
-	"golang.org/x/sys/unix"
 )
 
 // A moodyReader is the other end of a logQueue. It accepts writes, holds them, or fails them.
@@ -249,11 +248,18 @@ func fullPipe(t *testing.T) (r, w *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { r.Close(); w.Close() })
-	size, err := unix.FcntlInt(w.Fd(), unix.F_GETPIPE_SZ, 0)
-	if err != nil {
+	fd := int(w.Fd())
+	if err := syscall.SetNonblock(fd, true); err != nil {
 		t.Fatal(err)
 	}
-	w.Write(bytes.Repeat([]byte{'\n'}, size))
+	defer syscall.SetNonblock(fd, false)
+	filler := bytes.Repeat([]byte{'\n'}, 64<<10)
+	for err == nil {
+		_, err = syscall.Write(fd, filler)
+	}
+	if err != syscall.EAGAIN {
+		t.Fatal(err)
+	}
 	return r, w
 }
 

@@ -3,9 +3,7 @@
 package main
 
 import (
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -104,51 +102,6 @@ func TestStopSignalIgnored(t *testing.T) {
 	svc.waitForStderr("exec")
 	writeFile(t, svc.cmd.Dir+"/finish", "")
 	svc.waitForExit(0)
-}
-
-// TestServerStopsItsWorkers checks that, behind a script without exec, only the server gets SIGTERM.
-func TestServerStopsItsWorkers(t *testing.T) {
-	t.Parallel()
-	n, ns := sharedNode(t), "stop-workers"
-	n.put(t, ns, "LEVEL", "1")
-	const server = `trap 'echo draining >>notes' TERM
-		(trap 'echo cut >>notes; exit' TERM; echo "$LEVEL" >>notes; until [ -e finish ]; do sleep 0.1; done; rm finish; echo finished >>notes) &
-		until wait; do :; done`
-	svc := newShell(t, adminKey, n).startDetached("-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", `sh -c "$0"; :`, server)
-	t.Cleanup(func() { writeFile(t, svc.cmd.Dir+"/finish", "") })
-	svc.waitForNote("1")
-	n.put(t, ns, "LEVEL", "2")
-	svc.waitForNote("draining")
-	writeFile(t, svc.cmd.Dir+"/finish", "")
-	svc.waitForNote("2")
-	svc.checkNotes("1", "draining", "finished", "2")
-}
-
-// TestLeftoversAfterKill checks that a server below a script that traps SIGTERM gets its own once
-// -kill has passed, and that a survivor with its own session is named once.
-func TestLeftoversAfterKill(t *testing.T) {
-	t.Parallel()
-	n, ns := sharedNode(t), "stop-leftovers"
-	n.put(t, ns, "LEVEL", "1")
-	const inner = `trap : TERM
-		if [ "$LEVEL" = 1 ]; then setsid sh -c 'echo $$ >survivor; exec sleep 600' & until [ -s survivor ]; do sleep 0.1; done; fi
-		(trap 'echo terminated >>notes; exit' TERM; sleep 600 & echo "$LEVEL" >>notes; wait) & server=$!
-		while kill -0 $server 2>/dev/null; do wait $server; done`
-	svc := newShell(t, adminKey, n).startDetached("-healthy", "0s", "-kill", "2s", ns, "--", "sh", "-c", `sh -c "$0"; :`, inner)
-	svc.waitForNote("1")
-	survivor, _ := strconv.Atoi(strings.TrimSpace(text(t, svc.cmd.Dir+"/survivor")))
-	t.Cleanup(func() { syscall.Kill(survivor, syscall.SIGKILL) })
-	for _, level := range []string{"2", "3"} {
-		n.put(t, ns, "LEVEL", level)
-		svc.waitForNote(level)
-	}
-	log := svc.errorOutput()
-	if !slices.Contains(svc.readNotes(), "terminated") || !strings.Contains(log, "-kill") || !strings.Contains(log, "exec") {
-		t.Errorf("got %q and the log %q, want SIGTERM and a notice about -kill", svc.readNotes(), log)
-	}
-	if strings.Count(log, fmt.Sprintf("PID %d", survivor)) != 1 || syscall.Kill(survivor, 0) != nil {
-		t.Errorf("got the log %q, want PID %d alive and named once", log, survivor)
-	}
 }
 
 // TestExitAfterSignal checks which exits a forwarded signal excuses.

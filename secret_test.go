@@ -158,7 +158,7 @@ func TestSecretPrompt(t *testing.T) {
 				return ""
 			}
 			eventually(t, waitTimeout, func() error {
-				state, err := unix.IoctlGetTermios(int(s.ptmx.Fd()), unix.TCGETS)
+				state, err := unix.IoctlGetTermios(int(s.ptmx.Fd()), getTermios)
 				if err == nil && state.Lflag&unix.ECHO != 0 {
 					return errors.New("terminal echo is still on")
 				}

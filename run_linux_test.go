@@ -1,0 +1,193 @@
+// Tests of what "confman run" does only on Linux: watching its input, and adopting orphans.
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// TestJobDetectorFastReader checks that a child that consumes its input before any other goroutine
+// has run is still detected as a job. It replaces stdin, so it must not run in parallel.
+func TestJobDetectorFastReader(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	must := func(t *testing.T, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	// replaceStdin makes standard input a pipe or a socket, and returns the other end.
+	replaceStdin := func(t *testing.T, kind string) int {
+		var fds [2]int
+		var err error
+		if kind == "socket" {
+			fds, err = syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
+		} else {
+			err = syscall.Pipe(fds[:])
+		}
+		must(t, err)
+		saved, err := syscall.Dup(0)
+		must(t, err)
+		must(t, syscall.Dup3(fds[0], 0, 0))
+		t.Cleanup(func() {
+			must(t, syscall.Dup3(saved, 0, 0))
+			for _, fd := range []int{saved, fds[0], fds[1]} {
+				syscall.Close(fd)
+			}
+		})
+		return fds[1]
+	}
+
+	for _, kind := range []string{"pipe", "socket"} {
+		for _, when := range []string{"before", "after"} {
+			t.Run(kind+" written "+when+" the start", func(t *testing.T) {
+				writer := replaceStdin(t, kind)
+				send := func() {
+					_, err := syscall.Write(writer, []byte("1"))
+					must(t, err)
+				}
+				if when == "before" {
+					send()
+				}
+				d := newJobDetector(nil, new(noticeQueue), false)
+				d.reason = "" // standard output may be a file
+				if when == "after" {
+					send()
+				}
+				_, err := syscall.Read(0, make([]byte, 1))
+				must(t, err)
+				d.check()
+				if d.reason != "reads its input" {
+					t.Errorf("reason = %q, want the consumed input", d.reason)
+				}
+			})
+		}
+	}
+
+	t.Run("pipe that cannot be watched", func(t *testing.T) {
+		replaceStdin(t, "pipe")
+		must(t, syscall.Fchmod(0, 0))
+		if os.Geteuid() == 0 { // root ignores the mode; Setfsuid affects only this thread
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			must(t, syscall.Setfsuid(65534))
+			defer syscall.Setfsuid(0)
+		}
+		if d := newJobDetector(nil, new(noticeQueue), false); !strings.Contains(d.reason, "cannot be watched") {
+			t.Errorf("reason = %q, want the unwatched input", d.reason)
+		}
+	})
+}
+
+// TestReapOrphans checks that reaping needs no scan of /proc, leaves a status to the exec.Cmd that
+// waits for it, and does not forget an orphan that exited after that command.
+func TestReapOrphans(t *testing.T) {
+	t.Parallel()
+	if os.Getenv("IS_REAPER_PROCESS") == "" { // this process has the children of other tests
+		cmd := exec.Command(os.Args[0], "-test.run=^TestReapOrphans$")
+		cmd.Env = append(os.Environ(), "IS_REAPER_PROCESS=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	runtime.LockOSThread() // the kernel lists the children of one thread in order
+	waitid := func(cmd *exec.Cmd) error {
+		return unix.Waitid(unix.P_PID, cmd.Process.Pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
+	}
+	zombie := func() *exec.Cmd {
+		cmd := exec.Command("sh", "-c", "exit 3")
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		for waitid(cmd) == unix.EINTR {
+		}
+		return cmd
+	}
+	before := zombie()
+	probe := zombie()
+	after := zombie()
+	r := reaper{wake: make(chan os.Signal, 1), probe: &healthProbe{running: []int{probe.Process.Pid}}}
+	app := &child{cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}
+
+	var limit unix.Rlimit
+	unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
+	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Max: limit.Max}); err != nil { // so /proc cannot be read
+		t.Fatal(err)
+	}
+	defer unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
+
+	r.reap(app)
+	if waitid(before) != unix.ECHILD {
+		t.Fatal("an orphan was not reaped")
+	}
+	waitErr := probe.Wait()
+	if probe.ProcessState.ExitCode() != 3 {
+		t.Errorf("the probe got %v, want exit status 3", waitErr)
+	}
+	select {
+	case <-r.wake:
+	case <-time.After(waitTimeout):
+		t.Fatal("the reaper does not try again")
+	}
+	r.reap(app)
+	if waitid(after) != unix.ECHILD {
+		t.Error("the orphan behind the probe was not reaped")
+	}
+}
+
+// TestServerStopsItsWorkers checks that, behind a script without exec, only the server gets SIGTERM.
+func TestServerStopsItsWorkers(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "stop-workers"
+	n.put(t, ns, "LEVEL", "1")
+	const server = `trap 'echo draining >>notes' TERM
+		(trap 'echo cut >>notes; exit' TERM; echo "$LEVEL" >>notes; until [ -e finish ]; do sleep 0.1; done; rm finish; echo finished >>notes) &
+		until wait; do :; done`
+	svc := newShell(t, adminKey, n).startDetached("-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", `sh -c "$0"; :`, server)
+	t.Cleanup(func() { writeFile(t, svc.cmd.Dir+"/finish", "") })
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	svc.waitForNote("draining")
+	writeFile(t, svc.cmd.Dir+"/finish", "")
+	svc.waitForNote("2")
+	svc.checkNotes("1", "draining", "finished", "2")
+}
+
+// TestLeftoversAfterKill checks that a server below a script that traps SIGTERM gets its own once
+// -kill has passed, and that a survivor with its own session is named once.
+func TestLeftoversAfterKill(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "stop-leftovers"
+	n.put(t, ns, "LEVEL", "1")
+	const inner = `trap : TERM
+		if [ "$LEVEL" = 1 ]; then setsid sh -c 'echo $$ >survivor; exec sleep 600' & until [ -s survivor ]; do sleep 0.1; done; fi
+		(trap 'echo terminated >>notes; exit' TERM; sleep 600 & echo "$LEVEL" >>notes; wait) & server=$!
+		while kill -0 $server 2>/dev/null; do wait $server; done`
+	svc := newShell(t, adminKey, n).startDetached("-healthy", "0s", "-kill", "2s", ns, "--", "sh", "-c", `sh -c "$0"; :`, inner)
+	svc.waitForNote("1")
+	survivor, _ := strconv.Atoi(strings.TrimSpace(text(t, svc.cmd.Dir+"/survivor")))
+	t.Cleanup(func() { syscall.Kill(survivor, syscall.SIGKILL) })
+	for _, level := range []string{"2", "3"} {
+		n.put(t, ns, "LEVEL", level)
+		svc.waitForNote(level)
+	}
+	log := svc.errorOutput()
+	if !slices.Contains(svc.readNotes(), "terminated") || !strings.Contains(log, "-kill") || !strings.Contains(log, "exec") {
+		t.Errorf("got %q and the log %q, want SIGTERM and a notice about -kill", svc.readNotes(), log)
+	}
+	if strings.Count(log, fmt.Sprintf("PID %d", survivor)) != 1 || syscall.Kill(survivor, 0) != nil {
+		t.Errorf("got the log %q, want PID %d alive and named once", log, survivor)
+	}
+}
