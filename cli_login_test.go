@@ -157,7 +157,7 @@ func TestLoginLink(t *testing.T) {
 	ana.env = append(ana.env, "CONFMAN_URL=")
 
 	// Any command discovers nodes that were added after the login, and later fails over to them.
-	file := filepath.Join(ana.dir, "config", "confman", "servers.json")
+	file := filepath.Join(configDirIn(ana.dir), "confman", "servers.json")
 	writeFile(t, file, regexp.MustCompile(`(?s)"(nodes|asked)": (\[.*?\]|".*?"),`).ReplaceAllString(text(t, file), ""))
 	eventually(t, waitTimeout, func() error {
 		ana.mustRun("ls")

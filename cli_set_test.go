@@ -139,7 +139,7 @@ func TestEditKilledKeepsDraft(t *testing.T) {
 	if _, _, stderr := s.run("", "edit", "edit-killed"); !draftPathPattern.MatchString(stderr) {
 		t.Errorf("got stderr %q, want the path of the draft", stderr)
 	}
-	if files, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "edits", "*", "*")); len(files) != 1 {
+	if files, err := filepath.Glob(filepath.Join(cacheDirIn(s.dir), "confman", "edits", "*", "*")); len(files) != 1 {
 		t.Errorf("got drafts %q, %v; want one", files, err)
 	}
 }

@@ -1377,7 +1377,7 @@ func TestSyncCommand(t *testing.T) {
 	if api.tokens[len(api.tokens)-1] != "Bearer "+rotated {
 		t.Error("the rotated token was not used")
 	}
-	if fileExists(filepath.Join(s.dir, "cache")) {
+	if fileExists(cacheDirIn(s.dir)) {
 		t.Error("sync has used the disk cache")
 	}
 }

@@ -60,7 +60,7 @@ func setupScript(env *testscript.Env, bin string) error {
 	cluster := startCluster(tb, 1, keepSecretsEncrypted(!allowsPlaintext))
 	server := cluster.nodes[0]
 	env.Values[scriptServer{}] = server
-	env.Setenv("HOME", tb.TempDir())
+	setScriptHome(env, tb.TempDir())
 	env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))
 	env.Setenv("TZ", "UTC")
 	env.Vars = append(env.Vars, childRuntimeEnv(tb)...)
@@ -76,6 +76,20 @@ func setupScript(env *testscript.Env, bin string) error {
 	source, err := os.Getwd()
 	env.Setenv("SOURCE_DIR", source)
 	return err
+}
+
+// setScriptHome sets $HOME, and names the directories that Go derives from it. It leaves XDG_*
+// unset, so that a script can switch to another home directory.
+func setScriptHome(env *testscript.Env, home string) {
+	config := filepath.Join(home, ".config")
+	cache := filepath.Join(home, ".cache")
+	if onMacOS {
+		config = configDirIn(home)
+		cache = cacheDirIn(home)
+	}
+	env.Setenv("HOME", home)
+	env.Setenv("CONFIG_DIR", config)
+	env.Setenv("CACHE_DIR", cache)
 }
 
 // scriptServer is the key under which a script's *node is stored.

@@ -152,7 +152,7 @@ func TestRejectedKeyIgnoresCache(t *testing.T) {
 	})
 	s := newShell(t, adminKey, &node{url: url})
 	s.mustRun("run", "-once", ns, "--", "true")
-	if cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"-*")); cached == nil {
+	if cached, _ := filepath.Glob(filepath.Join(cacheDirIn(s.dir), "confman", ns+"-*")); cached == nil {
 		t.Fatal("nothing was cached")
 	}
 	for _, rejection := range []int32{http.StatusUnauthorized, http.StatusForbidden} {

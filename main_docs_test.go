@@ -202,7 +202,9 @@ func TestManualConfiguration(t *testing.T) {
 func TestManualLog(t *testing.T) {
 	t.Parallel()
 	page := text(t, "docs/reference/monitoring.md")
-	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/hashicorp/raft").Output()
+	list := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/hashicorp/raft")
+	list.Env = developerEnv
+	dir, err := list.Output()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -71,6 +71,9 @@ func TestMain(m *testing.M) {
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
 	useRAMDisk()
+	if !withIntegration { // external tools need their caches
+		useEmptyHome()
+	}
 	if !withIntegration && !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400) // as in childRuntimeEnv
 	}
@@ -85,6 +88,21 @@ func TestMain(m *testing.M) {
 		code = max(code, 1)
 	}
 	os.Exit(code)
+}
+
+// onMacOS selects what a portable test expects where the systems differ.
+const onMacOS = runtime.GOOS == "darwin"
+
+// developerEnv is the environment as it was before useEmptyHome. The go command needs it.
+var developerEnv = os.Environ()
+
+// useEmptyHome keeps this process and its children away from the developer's logins, private key
+// and cache.
+func useEmptyHome() {
+	for _, variable := range homeEnv(suite.TempDir()) {
+		name, value, _ := strings.Cut(variable, "=")
+		os.Setenv(name, value)
+	}
 }
 
 // executable returns the path of the test binary, which is also the server and the CLI.

@@ -146,7 +146,6 @@ func (n *node) waitForState(tb testing.TB, ns, state string) (p runningProgram) 
 func startRolling(t *testing.T, key string, n *node, args ...string) *service {
 	t.Helper()
 	s := newShell(t, key, n)
-	s.env = append(s.env, "HOME="+s.dir)
 	return s.startService(slices.Concat([]string{"-rolling", "-healthy", "1s"}, args, []string{"--", "sh", "-c", noteScript})...)
 }
 

@@ -23,7 +23,7 @@ import (
 // A shell runs the CLI as a subprocess, with its own directory and environment.
 type shell struct {
 	tb   testing.TB
-	dir  string // working directory, which also holds the cache
+	dir  string // working directory and home directory
 	env  []string
 	ptmx *os.File // the user's side of the latest terminal
 }
@@ -37,10 +37,32 @@ func newShell(tb testing.TB, key string, nodes ...*node) *shell {
 		urls = append(urls, n.url)
 	}
 	dir := tb.TempDir()
-	return &shell{tb: tb, dir: dir, env: []string{
+	env := []string{
 		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=" + strings.Join(urls, ","), "CONFMAN_KEY=" + key,
-		"CI=", "XDG_CACHE_HOME=" + filepath.Join(dir, "cache"),
-	}}
+		"CI=",
+	}
+	return &shell{tb: tb, dir: dir, env: append(env, homeEnv(dir)...)}
+}
+
+// homeEnv returns the variables that put all of a user's files in home. Go ignores XDG_* on macOS.
+func homeEnv(home string) []string {
+	return []string{"HOME=" + home, "XDG_CONFIG_HOME=" + configDirIn(home), "XDG_CACHE_HOME=" + cacheDirIn(home)}
+}
+
+// configDirIn returns what os.UserConfigDir returns under homeEnv.
+func configDirIn(home string) string {
+	if onMacOS {
+		return filepath.Join(home, "Library", "Application Support")
+	}
+	return filepath.Join(home, "config")
+}
+
+// cacheDirIn returns what os.UserCacheDir returns under homeEnv.
+func cacheDirIn(home string) string {
+	if onMacOS {
+		return filepath.Join(home, "Library", "Caches")
+	}
+	return filepath.Join(home, "cache")
 }
 
 // command returns a CLI command that has not been started.
@@ -234,10 +256,8 @@ func (s *shell) wantExit(code int, stdin, line string, phrases ...string) (stdou
 // newHomeShell returns a shell with an empty home directory and no server or API key.
 func newHomeShell(t *testing.T) *shell {
 	home := t.TempDir()
-	return &shell{tb: t, dir: home, env: []string{
-		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY=", "HOME=" + home,
-		"XDG_CONFIG_HOME=" + filepath.Join(home, "config"), "XDG_CACHE_HOME=" + filepath.Join(home, "cache"),
-	}}
+	env := []string{"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY="}
+	return &shell{tb: t, dir: home, env: append(env, homeEnv(home)...)}
 }
 
 // replaceFile replaces a file in the shell's directory atomically, as a kubelet does.
@@ -281,7 +301,7 @@ func (s *shell) okWithStderr(phrase, stdin string, args ...string) {
 // resetHome gives the shell an empty home directory, outside CI and containers.
 func (s *shell) resetHome() {
 	home := s.tb.TempDir()
-	s.env = append(s.env, "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, "config"),
+	s.env = append(s.env, "HOME="+home, "XDG_CONFIG_HOME="+configDirIn(home),
 		"CI=", "TEST_IS_HOST=1", "KUBERNETES_SERVICE_HOST=", "CONFMAN_AGE_KEY_FILE=")
 }
 

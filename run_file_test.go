@@ -142,6 +142,7 @@ func TestRunFileUpdates(t *testing.T) {
 
 // TestFilesFromCache checks that processes with different flags and versions can share the cache.
 func TestFilesFromCache(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	refs := references{{ns: "web"}, {ns: "deleted"}}
 	variables := new(apiClient)
