@@ -586,7 +586,7 @@ func TestConcurrentWrite(t *testing.T) {
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
 	own := s.newAgeKey("age.key")
-	s.env = append(s.env, "VISUAL=sed -i s/A=2/A=3/")
+	s.env = append(s.env, "VISUAL=sed -i.bak s/A=2/A=3/")
 	for i, tc := range cases {
 		ns := fmt.Sprint("race", i)
 		_, ana := newEncryptedValue(t, "")

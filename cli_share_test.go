@@ -321,7 +321,7 @@ func newAccessModel(t *testing.T, r *rand.Rand, keepsEncrypted bool) *accessMode
 	n.patch(t, namesNamespace, fmt.Sprintf(`{"always":%q,"spare":%[1]q,"carl":%q,"ana":%q,"bo":%q}`, spare, carl, ana, bo))
 	for name, apiKey := range accessAPIKeys {
 		s := newShell(t, apiKey, n)
-		s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=age.key", "VISUAL=sed -i -e s/^A=.*/A=edited/ -e /^AGE_/d")
+		s.env = append(s.env, "CONFMAN_AGE_KEY_FILE=age.key", "VISUAL=sed -i.bak -e s/^A=.*/A=edited/ -e /^AGE_/d")
 		m.shells[name] = s
 	}
 	writeFile(t, filepath.Join(m.shells["owner"].dir, "age.key"), m.keys[0].private.String())

@@ -47,6 +47,7 @@ func runCLIScripts(t *testing.T, dir string) {
 			"exits":   scriptExits,
 			"fails":   scriptFails,
 			"http":    scriptHTTP,
+			"mode":    scriptMode,
 			"quiet":   scriptQuiet,
 		},
 	})
@@ -167,6 +168,20 @@ func scriptAbsent(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("usage: absent TEXT DIR")
 	}
 	ts.Check(checkTextAbsent(args[0], ts.MkAbs(args[1])))
+}
+
+// scriptMode implements "mode OCTAL FILE".
+func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: mode OCTAL FILE")
+	}
+	want, err := strconv.ParseUint(args[0], 8, 32)
+	ts.Check(err)
+	info, err := os.Lstat(ts.MkAbs(args[1]))
+	ts.Check(err)
+	if info.Mode() != os.FileMode(want) {
+		ts.Fatalf("mode %v, want %v", info.Mode(), os.FileMode(want))
+	}
 }
 
 // scriptHTTP implements "http STATUS METHOD PATH [BODY [HEADER VALUE]...]".

@@ -21,9 +21,12 @@ func TestLastGood(t *testing.T) {
 	n.put(t, ns, "OTHER", "1")
 	layers, key := base+","+ns, n.addKey(t, ns, "reader", base, ns, extra)
 	admin, job := newShell(t, adminKey, n), newShell(t, key, n)
+	for _, s := range []*shell{admin, job} {
+		s.writeText("job.sh", "printenv LEVEL && printenv OTHER")
+	}
 	want := func(s *shell, output string, phrases ...string) {
 		t.Helper()
-		got := s.wantExit(0, "", "run -once -last-good "+layers+" -- printenv LEVEL OTHER", phrases...)
+		got := s.wantExit(0, "", "run -once -last-good "+layers+" -- sh job.sh", phrases...)
 		if strings.Join(strings.Fields(got), " ") != output {
 			t.Errorf("the job got %q, want %s", got, output)
 		}
@@ -42,7 +45,7 @@ func TestLastGood(t *testing.T) {
 
 	// A job with a further layer gets that one as stored.
 	n.put(t, extra, "OTHER", "extra")
-	if got := job.wantExit(0, "", "run -once -last-good "+layers+","+extra+" -- printenv LEVEL OTHER"); got != "1\nextra\n" {
+	if got := job.wantExit(0, "", "run -once -last-good "+layers+","+extra+" -- sh job.sh"); got != "1\nextra\n" {
 		t.Errorf("the job with a further layer got %q", got)
 	}
 

@@ -70,8 +70,7 @@ func TestStopSignalOnTerminal(t *testing.T) {
 			// Like Apache's prefork module, it ends its workers with a signal to the whole group.
 			child := `trap 'trap "" TERM; kill 0; echo drained >>notes; exit 0' ` + signalName(name) + `
 				sleep 600 & echo "$LEVEL" >>notes; wait`
-			command := []string{"env", "--default-signal=QUIT", "sh", "-c", child} // a background job ignores it
-			args := append([]string{"-stop-signal", name, "-healthy", "1h", "-kill", "1h", ns, "--"}, command...)
+			args := []string{"-stop-signal", name, "-healthy", "1h", "-kill", "1h", ns, "--", "sh", "-c", child}
 			ptmx, tty := openTerminal(t)
 			defer ptmx.Close()
 			defer tty.Close()

@@ -292,7 +292,7 @@ func TestRulesEnforced(t *testing.T) {
 	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty")
 	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty", "-revert", "1h")
 	s.mustFail(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")
-	s.env = append(s.env, "EDITOR=sed -i s/20/200/")
+	s.env = append(s.env, "EDITOR=sed -i.bak s/20/200/")
 	code, _, log = s.run("", "edit", "ruled-web")
 	if code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: "+violation) {
 		t.Errorf("edit: got exit status %d, %s, want 1, %q", code, log, violation)
