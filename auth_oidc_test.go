@@ -475,7 +475,7 @@ func TestOIDCLogin(t *testing.T) {
 
 	// Repeated callbacks with an invalid code are rate limited before they reach the provider.
 	send := func(target string) (*httpResponse, error) {
-		return (&rawRequest{node: c.nodes[0], from: "127.0.0.3", method: "GET", target: target}).send()
+		return (&rawRequest{node: c.nodes[0], from: loopbackAddr(3), method: "GET", target: target}).send()
 	}
 	resp, err := send("/login?issuer=acme&challenge=" + pkceChallenge("mine"))
 	if err != nil {

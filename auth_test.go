@@ -490,7 +490,11 @@ func TestNoSecretsLeak(t *testing.T) {
 			t.Fatal(err)
 		}
 		sources["output"] = string(out)
-		for _, name := range []string{"cmdline", "environ", "comm", "status"} {
+		procFiles := []string{"cmdline", "environ", "comm", "status"}
+		if onMacOS {
+			procFiles = nil
+		}
+		for _, name := range procFiles {
 			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.cmd.Process.Pid, name))
 			if err != nil && !errors.Is(err, fs.ErrPermission) { // an unreadable file leaks nothing
 				t.Fatal(err)
@@ -710,27 +714,30 @@ func TestAuthRateLimit(t *testing.T) {
 	got := map[int]int{}
 	path := keyPath("app", "k")
 	for i := 0; i < 3*limit || got[http.StatusTooManyRequests] == 0; i++ {
-		got[send("127.0.0.3", []string{wrongKey, "", expiredKey}[i%3], "GET", path)]++
-		if s := send("127.0.0.3", adminKey, "GET", path); s != http.StatusOK {
+		got[send(loopbackAddr(3), []string{wrongKey, "", expiredKey}[i%3], "GET", path)]++
+		if s := send(loopbackAddr(3), adminKey, "GET", path); s != http.StatusOK {
 			t.Fatalf("valid key: got %d after failures %v, want 200", s, got)
 		}
 	}
 	if got[http.StatusUnauthorized] < limit || len(got) != 2 {
 		t.Errorf("bad credentials: got statuses %v, want %d 401s before the first 429", got, limit)
 	}
-	if s := send("127.0.0.3", readerKey, "DELETE", path); s != http.StatusForbidden {
+	if s := send(loopbackAddr(3), readerKey, "DELETE", path); s != http.StatusForbidden {
 		t.Errorf("write by a reader: got %d, want 403", s)
 	}
-	if s := send("127.0.0.4", wrongKey, "GET", path); s != http.StatusUnauthorized {
+	if onMacOS {
+		return // the rest needs more addresses
+	}
+	if s := send(loopbackAddr(4), wrongKey, "GET", path); s != http.StatusUnauthorized {
 		t.Errorf("bad credentials from another address: got %d, want 401", s)
 	}
 	for range 3 * maxLogLines {
-		send("127.0.0.5", "", "GET", "/nowhere")
-		send("127.0.0.5", "", "BREW", "/health")
-		send("127.0.0.5", "", "GET", "/api/v1/config/app//k")
+		send(loopbackAddr(5), "", "GET", "/nowhere")
+		send(loopbackAddr(5), "", "BREW", "/health")
+		send(loopbackAddr(5), "", "GET", "/api/v1/config/app//k")
 	}
 	windows := 1 + int(time.Since(start)/rateWindow+1) // upper bound on the windows touched
-	for _, from := range []string{"127.0.0.3", "127.0.0.5"} {
+	for _, from := range []string{loopbackAddr(3), loopbackAddr(5)} {
 		if lines := strings.Count(n.logOutput(), "source="+from+" "); lines < maxLogLines || lines > windows*maxLogLines {
 			t.Errorf("got %d log lines for %s, want %d per window", lines, from, maxLogLines)
 		}

@@ -111,6 +111,7 @@ func TestPromptOnStderr(t *testing.T) {
 	ptmx, tty := openTerminal(t)
 	defer ptmx.Close()
 	defer tty.Close()
+	go io.Copy(io.Discard, ptmx) // on macOS, closing tty waits until the echo has been read
 	if _, err := ptmx.WriteString("y\n"); err != nil {
 		t.Fatal(err)
 	}
@@ -706,7 +707,12 @@ func TestLongPaste(t *testing.T) {
 		return cmd.ProcessState.ExitCode(), string(output)
 	}
 
+	limit := 4000
 	long := strings.Repeat("k", 6000)
+	if onMacOS {
+		limit = 1000
+		long = long[:1010] // a full line would not accept the newline either
+	}
 	const erase, endOfFile = "\x7f", "\x04"
 	for _, tc := range []struct{ line, typed string }{
 		{"set long-paste -secret A", long + "\n"},
@@ -723,11 +729,11 @@ func TestLongPaste(t *testing.T) {
 		t.Errorf("got %d keys, want only the recipients", len(entries))
 	}
 
-	if code, out := paste(long[:4000]+"\n", "set", "long-paste", "-secret", "A"); code != 0 {
-		t.Errorf("4,000 bytes: got exit code %d, %q", code, out)
+	if code, out := paste(long[:limit]+"\n", "set", "long-paste", "-secret", "A"); code != 0 {
+		t.Errorf("%d bytes: got exit code %d, %q", limit, code, out)
 	}
 	s.wantExit(0, long, "set long-paste -secret B")
-	for key, want := range map[string]int{"A": 4000, "B": 6000} {
+	for key, want := range map[string]int{"A": limit, "B": len(long)} {
 		if got := s.mustRun("get", "long-paste", key); strings.TrimSpace(got) != long[:want] {
 			t.Errorf("%s has %d bytes, want %d", key, len(got), want)
 		}

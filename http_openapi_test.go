@@ -536,6 +536,9 @@ func checkStatuses(t *testing.T, c *cluster, scopedKey string) {
 					if p.path == callbackPath {
 						continue // covered by TestOIDCLogin
 					}
+					if onMacOS {
+						continue // limiting the only address would turn every later 401 into a 429
+					}
 					r.from, r.header[0] = otherClient, "X-API-Key: "+wrongKey
 				case http.StatusRequestEntityTooLarge:
 					r.header = append(r.header, "Content-Length: 999999999")

@@ -281,8 +281,16 @@ type rawConn struct {
 	request    *http.Request // the request whose response is being read
 }
 
-// clientAddr is the local address for requests whose source a test checks. No node uses it.
-const clientAddr = "127.0.0.2"
+// clientAddr is the local address for requests whose source matters. On Linux, no node uses it.
+var clientAddr = loopbackAddr(2)
+
+// loopbackAddr returns 127.0.0.n, or 127.0.0.1 on macOS, which has no other.
+func loopbackAddr(n int) string {
+	if onMacOS {
+		return "127.0.0.1"
+	}
+	return fmt.Sprint("127.0.0.", n)
+}
 
 // dialNode connects to a node from the given local address.
 func dialNode(n *node, from string) (*rawConn, error) {

@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/sha256"
+	"crypto/x509"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -142,6 +143,9 @@ func nodeMain(id string) {
 	if offset, err := time.ParseDuration(os.Getenv("TEST_CLOCK_OFFSET")); err == nil {
 		wallClock = func() time.Time { return time.Now().UTC().Add(offset) }
 	}
+	if onMacOS {
+		honorCertFile()
+	}
 	count := make(chan os.Signal, 1)
 	signal.Notify(count, syscall.SIGUSR1)
 	go func() {
@@ -151,6 +155,19 @@ func nodeMain(id string) {
 	}()
 	main()
 	os.Exit(0)
+}
+
+// honorCertFile replaces the system's root CAs with those in SSL_CERT_FILE, if there is such a
+// file. Go ignores that variable on macOS.
+func honorCertFile() {
+	certs, err := os.ReadFile(os.Getenv("SSL_CERT_FILE"))
+	if err != nil {
+		return
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(certs)
+	os.Setenv("GODEBUG", "x509usefallbackroots=1")
+	x509.SetFallbackRoots(roots)
 }
 
 // setParallel raises the default of -parallel, because most tests spend their time waiting for a

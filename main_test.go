@@ -72,6 +72,13 @@ func TestShutdownServesAcceptedConnections(t *testing.T) {
 	for range 10 {
 		clients = append(clients, newRawConn(t, n))
 	}
+	if onMacOS { // only Linux drains the accept queue, so wait until a later connection is served
+		last := newRawConn(t, n)
+		last.send("GET", "/health", "")
+		if _, err := last.response(); err != nil {
+			t.Fatal(err)
+		}
+	}
 	n.signal(syscall.SIGTERM)
 	eventually(t, waitTimeout, func() error {
 		conn, err := net.DialTimeout("tcp", n.api, 50*time.Millisecond)
@@ -266,12 +273,16 @@ func TestServerFlags(t *testing.T) {
 	if err := syscall.Setrlimit(syscall.RLIMIT_CORE, &core); err != nil {
 		t.Fatal(err)
 	}
-	const host = "127.0.0.2" // all of 127/8 is loopback
+	host := "127.0.0.2" // a Linux container may lack IPv6
+	if onMacOS {
+		host = "::1"
+	}
+	prefix := net.JoinHostPort(host, "")
 	c := newCluster(t, 1, withConfig("Cluster", "Listen", host))
 	n := c.nodes[0]
 	address := n.url
 	for _, addr := range []*string{&n.url, &n.api, &n.raft} {
-		*addr = strings.Replace(*addr, "127.0.0.1", host, 1)
+		*addr = strings.Replace(*addr, "127.0.0.1:", prefix, 1)
 	}
 	n.args = append(n.args, "-data", "elsewhere", "-log", "json")
 	n.data = filepath.Join(c.dir, "elsewhere", n.id)
@@ -287,7 +298,7 @@ func TestServerFlags(t *testing.T) {
 		t.Errorf("got leader %q (%v), want %q", st.Leader, err, address)
 	}
 	for _, addr := range []string{n.api, n.raft} {
-		unbound := strings.Replace(addr, host, "127.0.0.1", 1)
+		unbound := strings.Replace(addr, prefix, "127.0.0.1:", 1)
 		if conn, err := net.Dial("tcp", unbound); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("with Listen %s, dial %s: got %v, want connection refused", host, unbound, err)
 			if err == nil {
@@ -303,6 +314,9 @@ func TestServerFlags(t *testing.T) {
 	}
 	if _, err := os.Stat(filepath.Join(n.data, "state.db")); err != nil {
 		t.Error(err)
+	}
+	if onMacOS {
+		return // it does not reveal the limits of another process
 	}
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", n.cmd.Process.Pid))
 	if err != nil || !regexp.MustCompile(`(?m)^Max core file size +0 +0 `).Match(text) {
@@ -367,7 +381,7 @@ func TestOneShotFlags(t *testing.T) {
 		code   int
 		stdout string // a regular expression
 	}{
-		{"-version", 0, fmt.Sprintf(`confman \S+ %s linux/%s\n`, regexp.QuoteMeta(runtime.Version()), runtime.GOARCH)},
+		{"-version", 0, fmt.Sprintf(`confman \S+ %s %s/%s\n`, regexp.QuoteMeta(runtime.Version()), runtime.GOOS, runtime.GOARCH)},
 		{"-check -config sample.json", 0, `sample\.json is valid for node node1\n`},
 		{"-check -config sample.json -node node3", 0, `sample\.json is valid for node node3\n`},
 		{"-check -config invalid.json", 2, ``},

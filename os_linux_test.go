@@ -1,4 +1,5 @@
-// Test helpers for Linux, and tests of its resource limits. os_darwin_test.go has the same helpers.
+// Test helpers for Linux, which os_darwin_test.go has too, and the tests of the store that need
+// Linux: only there does ulimit -v apply, and state.db survive a kill.
 
 package main
 
@@ -7,8 +8,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -87,4 +90,42 @@ func TestLimitedAddressSpace(t *testing.T) {
 		t.Errorf("without the limit: got %+v, want value v", e)
 	}
 	n.stop()
+}
+
+// TestKillDuringCompaction kills a node at random moments after it has begun to write the new file.
+func TestKillDuringCompaction(t *testing.T) {
+	t.Parallel()
+	random := seededRand(t)
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "app", "kept", strings.Repeat("k", 500_000))
+	for i := range 12 {
+		n.put(t, "job", "blob", fmt.Sprint(i, strings.Repeat("x", 300_000)))
+	}
+	n.delete(t, "job", "blob")
+	newShell(t, adminKey, n).wantExit(0, "", "redact job blob -y")
+	_, want, _ := n.status()
+	n.stop()
+	path := filepath.Join(n.data, "state.db")
+	bloated := text(t, path)
+
+	for range slowRounds(3, 30) {
+		writeFile(t, path, bloated)
+		os.Remove(path + restoreSuffix)
+		n.start()
+		for !fileExists(path+restoreSuffix) && totalFileSize(path) >= uint64(len(bloated)) && n.checkReady() != nil {
+		}
+		time.Sleep(time.Duration(random.Int64N(int64(5 * time.Millisecond))))
+		n.kill()
+		n.start()
+		eventually(t, waitTimeout, n.checkReady)
+		_, got, _ := n.status()
+		if got.Revision != want.Revision || got.Hash != want.Hash || !strings.Contains(n.lastOpenLog(), "kept") {
+			t.Fatalf("got %+v and %s, want %+v from the same file", got, n.lastOpenLog(), want)
+		}
+		if size := totalFileSize(path, path+restoreSuffix); size > uint64(len(bloated))/2 {
+			t.Fatalf("state.db had %d bytes, and has %d", len(bloated), size)
+		}
+		n.stop()
+	}
 }

@@ -212,7 +212,12 @@ func TestStalledLogReader(t *testing.T) {
 	n.put(t, "app", "A", "2")
 
 	atLeast := dropped() // a slow scrape is logged too
-	reader.SetReadDeadline(time.Now().Add(waitTimeout))
+	// Go cannot poll a named pipe on macOS, so reads must block, and cannot have a deadline.
+	if err := syscall.SetNonblock(int(reader.Fd()), false); err != nil {
+		t.Fatal(err)
+	}
+	timeout := time.AfterFunc(waitTimeout, func() { n.cmd.Process.Kill() })
+	defer timeout.Stop()
 	var record struct {
 		Dropped int `json:"dropped"`
 	}

@@ -263,8 +263,12 @@ func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	leader, followers := c.roles()
 	follower := followers[0]
 	want, got := map[string]string{}, map[string]string{}
+	sources := map[string]string{loopbackAddr(2): "203.0.113.7"}
+	if !onMacOS {
+		sources["127.0.0.9"] = "127.0.0.9"
+	}
 	for _, n := range []*node{leader, follower} {
-		for from, seen := range map[string]string{"127.0.0.2": "203.0.113.7", "127.0.0.9": "127.0.0.9"} {
+		for from, seen := range sources {
 			key := n.id + "-" + from
 			r := &rawRequest{node: n, from: from, method: "PUT", target: keyPath(ns, key), body: []byte(`{"value":"v"}`), header: []string{
 				"X-API-Key: " + adminKey, "X-Forwarded-For: 198.51.100.1", "X-Forwarded-For: 203.0.113.7", "Confman-Source: 198.51.100.2"}}
