@@ -564,7 +564,7 @@ func TestWorkflows(t *testing.T) {
 	version := regexp.QuoteMeta(found(text(t, "go.mod"), `(?m)^go (\d+\.\d+)`)[0])
 	for file, want := range map[string]string{
 		"release.yml": `(?s)uses: \S+/ci\.yml.*needs: ci.*go-version: '` + version + `'.*check-latest: true.*/govulncheck@.*run: deploy/release`,
-		"ci.yml":      `(?s)push:.*pull_request:.*workflow_call:.*image: golang:` + version + `-.*run: \.ci/run`,
+		"ci.yml":      `(?s)push:.*pull_request:.*workflow_call:.*image: golang:` + version + `-.*run: \.ci/run.*macos:\s+if: github.ref_type != 'tag'.*go-version: '` + version,
 	} {
 		if !regexp.MustCompile(want).MatchString(text(t, ".github/workflows/"+file)) {
 			t.Errorf("%s does not match %s", file, want)

@@ -1,4 +1,5 @@
-# Runs .ci/run on pushes and pull requests, and before a release.
+# Runs .ci/run on pushes and pull requests, and before a release. Except for a release, it also runs
+# the default tests on macOS.
 name: ci
 on:
   push:
@@ -31,3 +32,17 @@ jobs:
       # The checkout belongs to the runner's user.
       - run: git config --system --add safe.directory '*'
       - run: .ci/run
+  macos:
+    if: github.ref_type != 'tag' # release.yml waits for every job that runs here
+    runs-on: macos-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: '1.26'
+          check-latest: true
+      - run: go test -timeout 30m ./...
+      - run: go test -run '^$' -bench Targets -benchtime 1x -short
