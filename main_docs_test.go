@@ -437,6 +437,9 @@ func TestMetricNames(t *testing.T) {
 		return nil
 	})
 	types["confman_issuer_up"] = "gauge" // this cluster has no issuer; see TestIssuerDown
+	if onMacOS {
+		types["process_resident_memory_bytes"] = "gauge" // needs cgo there
+	}
 	var want, got []string
 	for name, kind := range types {
 		if strings.HasPrefix(name, "confman_") {

@@ -252,7 +252,7 @@ func TestCorruptRaftLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const page = 4096
+	page := os.Getpagesize()
 	// startWith starts the node with the given raft.db. It returns the node's fatal error, or "" if
 	// the node runs with its data intact.
 	startWith := func(name string, bad []byte, rebuild bool) (line string) {
@@ -325,7 +325,7 @@ func TestCorruptRaftLog(t *testing.T) {
 		{"the latest meta page", newest, "is incomplete"},
 		{"the first byte of a leaf", flipInAll(leaf, 0, 1), "raft.db"},
 		{"the offset of a branch's second key", flipInAll(branch, 33, 8), "is missing"},
-		{"all but twelve pages", good[:12*page], "raft.db"},
+		{"all but 48 KiB", good[:48<<10], "raft.db"},
 	} {
 		if line := startWith(m.name, m.bad, false); bytes.Equal(m.bad, good) || !strings.Contains(line, m.want) {
 			t.Errorf("corrupted %s: got %q, want %q", m.name, line, m.want)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -189,5 +190,38 @@ func TestLeftoversAfterKill(t *testing.T) {
 	}
 	if strings.Count(log, fmt.Sprintf("PID %d", survivor)) != 1 || syscall.Kill(survivor, 0) != nil {
 		t.Errorf("got the log %q, want PID %d alive and named once", log, survivor)
+	}
+}
+
+// TestRunGuessNeedsChild checks that waiting input does not make a job of a command that has not
+// started, which would deny it its previous settings.
+func TestRunGuessNeedsChild(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-unstarted"
+	s := newShell(t, adminKey, n)
+	if err := os.Symlink("/bin/sh", filepath.Join(s.dir, "unstarted")); err != nil {
+		t.Fatal(err)
+	}
+	n.put(t, ns, "PATH", s.dir+":"+os.Getenv("PATH"))
+	args := []string{ns, "--", "unstarted", "-c", `[ -n "$QUIT" ] || exec sleep 600`}
+	svc := s.startService(append([]string{"-healthy", "100ms"}, args...)...)
+	s.waitForPrograms(ns, "running")
+	svc.cmd.Process.Signal(syscall.SIGTERM)
+	svc.cmd.Wait()
+	n.put(t, ns, "PATH", "/nonexistent")
+
+	stdin, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stdin.Close()
+	w.WriteString("input")
+	w.Close()
+	cmd := s.command(append([]string{"run"}, args...)...)
+	cmd.Dir = svc.cmd.Dir
+	cmd.Stdin = stdin
+	cmd.Env = append(cmd.Env, "QUIT=1")
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "using the previous settings") {
+		t.Errorf("got %v and %q, want a start with the previous settings", err, out)
 	}
 }

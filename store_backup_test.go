@@ -272,6 +272,9 @@ func TestQuorumLossAfterPowerFailure(t *testing.T) {
 		survivor.start()
 		survivor.waitForStatus(t, http.StatusServiceUnavailable, "no leader")
 	}
+	if onMacOS {
+		survivor.stop() // a kill would count as a power failure
+	}
 	restart()
 	if got := survivor.entriesByKey(t, "app")["k"]; got != want {
 		t.Errorf("after a normal restart: got %+v, want %+v", got, want)

@@ -122,8 +122,14 @@ func TestSalvageGetsFurthest(t *testing.T) {
 			want = snapshot
 		}
 		switch state {
+		case "killed":
+			if !onMacOS { // which trusts state.db only after a clean stop
+				want = applied
+			}
 		case "rebooted":
-			damageFile(t, filepath.Join(dir, "state.mark"), "boot")
+			if !onMacOS {
+				damageFile(t, filepath.Join(dir, "state.mark"), "boot")
+			}
 		case "damaged":
 			damageFile(t, ts.st.path(), "value-1.")
 		case "lost":
