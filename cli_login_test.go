@@ -293,6 +293,9 @@ func TestAmbiguousServer(t *testing.T) {
 		t.Errorf("got %q, want the server named before the prompt", out)
 	}
 
+	redirected := `"$0" set ambiguous A=redirected >/dev/null`
+	s.wantInTerminal(0, host, nil, "run", "-once", "ambiguous", "--", "sh", "-c", redirected, executable(t))
+
 	// A stopped server has left its data in the current directory.
 	nodeDir := filepath.Join(s.dir, "data", "node1")
 	if err := os.MkdirAll(nodeDir, 0o700); err != nil {

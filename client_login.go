@@ -254,12 +254,14 @@ func (c *apiClient) noteWrite() {
 }
 
 // serverSuffix returns " at HOST" if only the last login identifies the server, and otherwise "". The
-// caller must print it, because it takes the place of the warning of warnIfAmbiguous.
-func (c *apiClient) serverSuffix() string {
+// caller must print it to out. Unless the user has redirected that, it replaces warnIfAmbiguous.
+func (c *apiClient) serverSuffix(out *os.File) string {
 	if !c.fromLogin {
 		return ""
 	}
-	c.ambiguous = false
+	if isTerminal(out) == isTerminal(os.Stderr) {
+		c.ambiguous = false
+	}
 	return " at " + stripScheme(c.urls[0])
 }
 

@@ -488,6 +488,7 @@ func TestCheckOnline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 				if address == "up:80" { // it accepts the connection, and is slow from then on
+					time.Sleep(2100 * time.Millisecond) // the first address of its name is silent
 					httptrace.ContextClientTrace(ctx).ConnectDone(network, address, nil)
 				}
 				<-t.Context().Done()
