@@ -90,9 +90,10 @@ func (p *envParser) referenceNotes(settings []setting) (notes []string) {
 	var referring, literal []string
 	for _, s := range settings {
 		switch name := truncate(s.name, 100); {
+		case referredNames(s.value) == nil:
 		case p.hasReference[s.name]:
 			referring = append(referring, name)
-		case referredNames(s.value) != nil:
+		default:
 			literal = append(literal, name)
 		}
 	}

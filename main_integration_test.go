@@ -158,6 +158,7 @@ printf '%s\n' DB_NAME=shop DB_POOL=10 DB_PASSWORD=dev-password >laptop/shop/.env
 printf '%s\n' DB_NAME=shop DB_POOL=50 DB_PASSWORD=production-password >laptop/shop/.env.production
 printf '#!/bin/sh\necho $DB_PASSWORD $DB_NAME $DB_POOL >>received\n' >npm
 chmod +x npm
+mv /usr/local/bin/shop /usr/local/bin/npm # the server's
 printed=$PWD/printed
 onLaptop() { HOME=$REPOSITORY/laptop; cd ~/shop; }
 onServer() { HOME=$REPOSITORY/server; cd; }

@@ -26,7 +26,7 @@ const (
 	errnoDiskFull     = syscall.ENOSPC
 )
 
-const advicePortInUse = `run "ss -ltnp" as root to find the process that uses it`
+const advicePortInUse = `run "ss -ltnp" as root, or "lsof -i" on macOS, to find the process that uses it`
 
 func isPortInUse(err error) bool { return errors.Is(err, syscall.EADDRINUSE) }
 
