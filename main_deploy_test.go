@@ -822,44 +822,16 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	}
 }
 
-// TestUpgradeDuringRollout upgrades the nodes from format4Release while a rollout is open. The
-// supervisors stay on that release and keep running.
+// TestUpgradeDuringRollout stops the nodes of format4Release while a rollout is open, and starts this
+// version on their data. The supervisors stay on that release and keep running.
 func TestUpgradeDuringRollout(t *testing.T) {
 	t.Parallel()
 	start := func(t *testing.T) *appGroup {
 		t.Parallel()
 		old := releaseBinary(t, format4Release)
-		c := newCluster(t, 3, stableLeader) // an old leader would grant turns
+		c := newCluster(t, 3, stableLeader)
 		c.startWith(old)
 		return (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
-	}
-	// upgradeAll lets a new node lead before it upgrades the last one. Although release lets the
-	// rollout continue, the value must not spread while that node is old.
-	upgradeAll := func(g *appGroup, release func(), level string, exposed int) {
-		upgrade := func(n *node) {
-			n.stop()
-			n.exe = ""
-			n.start()
-			g.c.waitReady()
-		}
-		wantPaused := func() {
-			eventually(g.t, waitTimeout, func() error {
-				if v := g.waitFor(rolloutPaused); !strings.Contains(v.Reason, "cannot store") {
-					return fmt.Errorf("got %+v, want a leader that cannot store the rollout", v)
-				}
-				return nil
-			})
-		}
-		oldLeader, followers := g.c.roles()
-		upgrade(followers[0])
-		upgrade(followers[1])
-		oldLeader.moveLeader(g.t, followers[0])
-		wantPaused()
-		release()
-		g.waitForProbes()
-		wantPaused()
-		g.wantExposed(level, exposed)
-		upgrade(oldLeader)
 	}
 
 	t.Run("good change", func(t *testing.T) {
@@ -867,7 +839,8 @@ func TestUpgradeDuringRollout(t *testing.T) {
 		release := g.linger(g.instances...)
 		g.set("2")
 		g.passOne()
-		upgradeAll(g, release, "2", 2) // the second instance already has its turn
+		g.c.restartWith("")
+		release()
 		g.wantSettled("2")
 
 		// From now on, the way back is a restore.
@@ -902,7 +875,8 @@ func TestUpgradeDuringRollout(t *testing.T) {
 		release := g.create("hold")
 		g.set("sick")
 		g.waitFor(rolloutPaused)
-		upgradeAll(g, release, "sick", 1)
+		g.c.restartWith("")
+		release()
 		g.wantSettled("1")
 		g.wantExposed("sick", 1)
 		if e := g.c.leader().lastEvent(t, "shop"); e.Actor != "shop" || !strings.Contains(e.Comment, "-probe failed") {
@@ -915,14 +889,7 @@ func TestUpgradeDuringRollout(t *testing.T) {
 // then goes back during another. Old and new supervisors share the group.
 func TestUpgradeKeepsRollout(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{format5Release, latestRelease} {
-		t.Run(release, func(t *testing.T) { testUpgradeKeepsRollout(t, release) })
-	}
-}
-
-func testUpgradeKeepsRollout(t *testing.T, commit string) {
-	t.Parallel()
-	old := releaseBinary(t, commit)
+	old := releaseBinary(t, latestRelease)
 	c := newCluster(t, 3, stableLeader)
 	c.startWith(old)
 	g := (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
@@ -957,30 +924,24 @@ func testUpgradeKeepsRollout(t *testing.T, commit string) {
 	}
 }
 
-// TestApprovalsNeedUpgrade checks that approvals ask for an upgrade while any node is of the last
-// release without them, and that its server cannot return once they have been used. Its client keeps
-// working.
+// TestApprovalsNeedUpgrade checks that the last release without approvals is told to upgrade, by the CLI
+// and by a node, and that its server cannot return once they have been used. Its client keeps working.
 func TestApprovalsNeedUpgrade(t *testing.T) {
 	t.Parallel()
 	old := releaseBinary(t, "f4ec7a0")
 	c := newCluster(t, 3, stableLeader)
 	c.startWith(old)
 	c.leader().put(t, "web", "A", "1")
-	for _, line := range []string{"proposals", "proposals web", "approve 1 -y", "reject 1"} {
+	for _, line := range []string{"proposals", "proposals web", "approve 1 -y", "reject 1", "set web A=2 -propose", "key add bo -approves web"} {
 		newShell(t, adminKey, c.nodes[0]).wantExit(1, "", line, "upgrade")
 	}
-	for _, next := range c.nodes {
-		for _, leader := range c.nodes {
-			c.leader().moveLeader(t, leader)
-			s := newShell(t, adminKey, c.nodes[0])
-			s.wantExit(1, "", "set web A=2 -propose", "upgrade")
-			s.wantExit(1, "", "key add bo -approves web", "upgrade")
-		}
-		next.stop()
-		next.exe = ""
-		next.start()
-		c.waitReady()
-	}
+	c.expectedErrors = []string{"refusing Raft traffic"}
+	upgraded := c.followers()[0]
+	upgraded.stop()
+	upgraded.exe = ""
+	upgraded.start()
+	upgraded.waitForStatus(t, http.StatusServiceUnavailable, "too old")
+	c.restartWith("")
 
 	s := newShell(t, adminKey, c.nodes...)
 	id := strings.Fields(s.wantExit(0, "", "set web A=2 -propose"))[1]
@@ -1023,12 +984,8 @@ func TestUpgradeFromOlderRelease(t *testing.T) {
 	upgraded.stop()
 	upgraded.exe = ""
 	upgraded.start()
-	upgraded.waitForStatus(t, http.StatusServiceUnavailable, "too old for this one; upgrade it")
-	c.stop()
-	for _, n := range c.nodes {
-		n.exe = ""
-	}
-	c.start()
+	upgraded.waitForStatus(t, http.StatusServiceUnavailable, "too old")
+	c.restartWith("")
 	if got := upgraded.get(t, "app", "k"); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
@@ -1049,6 +1006,13 @@ func (c *cluster) startWith(exe string) {
 		n.exe = exe
 	}
 	c.start()
+}
+
+// restartWith stops all nodes, and starts them with the binary of a release, or with this version if
+// exe is empty.
+func (c *cluster) restartWith(exe string) {
+	c.stop()
+	c.startWith(exe)
 }
 
 // releaseBuilds maps a commit to the function that builds it once.

@@ -357,25 +357,26 @@ func outcomeUnknown(reason string, cause error) error {
 	return &problem{kind: errOutcomeUnknown, detail: detail, cause: cause}
 }
 
-// checkOpSupported returns an error if a member is too old to apply op and would exit on it. Once
+// oldestPeerFormat is the store format whose ops every peer knows, because historyGuard admits no
+// older one.
+const oldestPeerFormat = 6
+
+// checkOpSupported returns an error if a member may be too old to apply op and would exit on it. Once
 // the store has the op's format, old binaries cannot run anyway, and the check is skipped.
-//
-// Every member must respond. The ops of formats 1 and 2 are exempt, because a login must work while a
-// node is down, and every peer that historyGuard admits knows them.
 func (n *raftNode) checkOpSupported(op opName) error {
 	need := ops[op].format
-	if need <= 2 {
+	if need <= oldestPeerFormat {
 		return nil
 	}
 	format, err := inView(n.store, (*view).format)
 	if err != nil || format >= need {
 		return err
 	}
-	return n.checkMembers(func(status nodeStatus) bool { return slices.Contains(status.Knows, op) })
+	return n.checkMembersKnow(op)
 }
 
-// checkMembers returns an error unless every member responds, and supports a new operation.
-func (n *raftNode) checkMembers(supports func(nodeStatus) bool) error {
+// checkMembersKnow returns an error unless every member responds, and knows op.
+func (n *raftNode) checkMembersKnow(op opName) error {
 	members := n.members.all()
 	statuses := n.peers.statuses(n.ctx, members)
 	for _, id := range memberIDs(members) {
@@ -384,7 +385,7 @@ func (n *raftNode) checkMembers(supports func(nodeStatus) bool) error {
 			return errConflict.errorf("node %s is unreachable, and every node must confirm that it supports this operation; "+
 				"start or remove it first", id)
 		}
-		if !supports(status) {
+		if !slices.Contains(status.Knows, op) {
 			return errConflict.errorf("node %s runs an older version (%s) that does not support this operation; "+
 				"upgrade it first", id, status.Version)
 		}

@@ -136,7 +136,7 @@ type nodeStatus struct {
 	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
 	Knows    []opName `json:"knows"`    // see gatedOps
-	KnowsApp bool     `json:"knowsApp"` // the role app
+	KnowsApp bool     `json:"knowsApp"` // the role app; a leader of 2d1cdcc asks for it
 
 	Time       time.Time `json:"time,omitzero"` // by its clock; zero from older nodes
 	receivedAt time.Time // by this node's clock

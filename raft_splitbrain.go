@@ -62,8 +62,8 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 	return isNew
 }
 
-// errPeerTooOld is wrapped by the conflict with a peer that predates store format 4.
-var errPeerTooOld = errors.New("upgrade it through each release up to 3d21f5b first, or stop all nodes and start this version on their data")
+// errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
+var errPeerTooOld = errors.New("upgrade the cluster through each release up to 2d1cdcc first, or stop all nodes and start this version on their data")
 
 // check compares this node's history with a peer's, and returns an error if they are known to differ
 // or the peer is too old. Only different hashes at a revision that both nodes hold are proof. If the
@@ -109,7 +109,7 @@ func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, e
 		if err != nil {
 			return 0, err
 		}
-		if !slices.Contains(peer.Knows, opShare) {
+		if !slices.Contains(peer.Knows, opPropose) {
 			return 0, fmt.Errorf("node %s runs a version (%s) that is too old for this one; %w", id, peer.Version, errPeerTooOld)
 		}
 		if pos.Revision == 0 {

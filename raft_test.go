@@ -189,12 +189,12 @@ func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID)
 	return trans
 }
 
-// TestOlderPeer checks that peers are asked about a new op only until it is first applied, that a
-// login never waits for them, and that a peer from before format 4 is refused.
+// TestOlderPeer checks that a peer from before format 6 is refused, so that no op of that format has to
+// wait for peers, and how the op of a later format would find one that is too old.
 func TestOlderPeer(t *testing.T) {
 	t.Parallel()
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Write([]byte(`{"knows":["grant","login","redact"]}`))
+		w.Write([]byte(`{"knows":["grant","login","redact","rollout","share"],"knowsApp":true}`))
 	}))
 	defer older.Close()
 	w := newTestStore(t, t.TempDir())
@@ -210,16 +210,33 @@ func TestOlderPeer(t *testing.T) {
 		}
 		return nil
 	})
-	if err := n.checkOpSupported(opLogin); err != nil {
-		t.Errorf("a login: got %v, want nil", err)
+	for op := range ops {
+		if err := n.checkOpSupported(op); err != nil {
+			t.Errorf("%s: got %v, want nil", op, err)
+		}
 	}
-	if err := n.checkOpSupported(opShare); !errors.Is(err, errConflict) {
-		t.Errorf("an op of a later format: got %v, want errConflict", err)
+	eventually(t, waitTimeout, func() error { return n.checkMembersKnow(opShare) })
+	if err := n.checkMembersKnow("later"); !errors.Is(err, errConflict) {
+		t.Errorf("an unknown op: got %v, want errConflict", err)
 	}
-	w.apply(&command{Op: opShare})
-	if err := n.checkOpSupported(opShare); err != nil {
-		t.Errorf("after the format upgrade: got %v, want nil", err)
+}
+
+// TestFirstUseWithNodeDown checks that a quorum is enough for the first op of each store format.
+func TestFirstUseWithNodeDown(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	followers[0].stop()
+	s := newShell(t, adminKey, leader)
+	for _, line := range []string{"set web LEVEL=1", "set web LEVEL=2", "redact -y web LEVEL", "share -always -y web ana " + s.newAgeKey("key")} {
+		s.wantExit(0, "", line)
 	}
+	key := strings.TrimSpace(s.wantExit(0, "", "key add web -role app -namespaces web"))
+	svc := newShell(t, key, leader).startService("-rolling", "-healthy", "1s", "web", "--", "sh", "-c", noteScript)
+	leader.waitForRollout(t, "web", rolloutComplete, 1)
+	s.wantExit(0, "", "set web LEVEL=3")
+	svc.waitForNote("3")
+	s.wantExit(0, "", "set web LEVEL=4 -propose")
 }
 
 // TestUnencodableCommand checks that a command that cannot be encoded does not fail the commands
