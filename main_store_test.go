@@ -101,6 +101,8 @@ func newReadOnlyServer(w *testStore) *server {
 	s := newServer(cfg, log)
 	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
 	n.network = new(network)
+	n.logs = new(raftLog)
+	n.snapshots = new(snapshotStore)
 	w.st.incomplete = false
 	s.startServing(w.st, n)
 	s.auth.keysSynced.Store(true)

@@ -153,8 +153,7 @@ func (n *raftNode) startRaft() error {
 	if err != nil {
 		return err
 	}
-	// The cache lets replication read new entries from memory.
-	cachedLogs, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs)
+	cache, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs)
 	if err != nil {
 		return err
 	}
@@ -162,7 +161,7 @@ func (n *raftNode) startRaft() error {
 	if err := n.identity.markUsed(); err != nil { // must precede the first vote
 		return err
 	}
-	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, cachedLogs, n.logs, n.snapshots, trans)
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, cachedLog{cache, n.logs}, n.logs, n.snapshots, trans)
 	if err != nil {
 		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, adviceRejoin)
 	}

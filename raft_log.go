@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,12 +34,15 @@ type raftLog struct {
 	disk          *disk
 	appendedBytes atomic.Int64 // since snapshotOnLogGrowth last took a snapshot
 
-	applied         func() *appliedState // returns what the store has applied
-	pendingVoteTerm []byte               // see Set
+	applied         func() *appliedState     // returns what the store has applied
+	snapshot        func() raft.SnapshotMeta // see snapshotStore.lastDurable
+	pendingVoteTerm []byte                   // see Set
+	superseded      atomic.Uint64            // the last entry that discardSuperseded has deleted
 }
 
 func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
 	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
+	l.snapshot = new(snapshotStore).lastDurable // none, until openRaftFiles has found them
 	err := recoverTx(l.path, func() (err error) {
 		// Every append writes the whole freelist, which is long once the log has been compacted;
 		// docs/reference/benchmarks.md has the cost. With NoFreelistSync, however, bbolt rebuilds
@@ -75,7 +79,7 @@ func (l *raftLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e
 func (l *raftLog) StoreLogs(logs []*raft.Log) error {
 	return l.mustDo("append to", adviceCheckDisk, func() error {
 		start := time.Now()
-		if err := l.closeGap(logs[0].Index); err != nil {
+		if err := l.discardSuperseded(logs[0].Index); err != nil {
 			return err
 		}
 		for _, e := range logs {
@@ -91,32 +95,64 @@ func (l *raftLog) StoreLogs(logs []*raft.Log) error {
 	})
 }
 
-// closeGap deletes all entries if appending index next would leave a gap. That happens after
-// installing a snapshot from the leader, because Raft keeps the older entries.
-func (l *raftLog) closeGap(next uint64) error {
+// discardSuperseded deletes all entries unless the one with index next continues them. Raft keeps the
+// old log when it installs a snapshot from the leader, although that log may end before the snapshot,
+// or conflict with it (Raft paper, figure 13).
+func (l *raftLog) discardSuperseded(next uint64) error {
 	last, err := l.db.LastIndex()
-	if err != nil || last == 0 || next <= last+1 {
+	if err != nil || last == 0 {
 		return err
 	}
+	isSuperseded := next > last+1
+	if snapshot := l.snapshot(); snapshot.Index == last {
+		var e raft.Log
+		if err := l.readEntry(last, &e); err != nil {
+			return err
+		}
+		isSuperseded = isSuperseded || e.Term != snapshot.Term
+	}
+	if !isSuperseded {
+		return nil
+	}
+	l.superseded.Store(last)
 	return l.db.DeleteRange(0, last)
+}
+
+// A cachedLog lets replication read new entries from memory.
+type cachedLog struct {
+	*raft.LogCache
+	log *raftLog
+}
+
+// GetLog implements raft.LogStore. The cache may still hold superseded entries that were never committed.
+func (c cachedLog) GetLog(index uint64, e *raft.Log) error {
+	if index <= c.log.superseded.Load() {
+		return raft.ErrLogNotFound
+	}
+	return c.LogCache.GetLog(index, e)
 }
 
 // GetLog implements raft.LogStore.
 func (l *raftLog) GetLog(index uint64, e *raft.Log) error {
 	return l.mustDo("read", adviceRejoin, func() error {
-		*e = raft.Log{} // the decoder would reuse slices that the log cache may share
-		err := l.db.GetLog(index, e)
+		err := l.readEntry(index, e)
 		if err == raft.ErrLogNotFound && l.hasGapAt(index) {
 			return fmt.Errorf("entry %d is missing: %w", index, errCorrupt)
 		}
-		if err != nil {
-			return err
-		}
-		if e.Index != index || !bytes.Equal(e.Extensions, entryChecksum(e)) {
-			return fmt.Errorf("entry %d: %w", index, errCorrupt)
-		}
-		return nil
+		return err
 	})
+}
+
+// readEntry reads and verifies an entry.
+func (l *raftLog) readEntry(index uint64, e *raft.Log) error {
+	*e = raft.Log{} // the decoder would reuse slices that the log cache may share
+	if err := l.db.GetLog(index, e); err != nil {
+		return err
+	}
+	if e.Index != index || !bytes.Equal(e.Extensions, entryChecksum(e)) {
+		return fmt.Errorf("entry %d: %w", index, errCorrupt)
+	}
+	return nil
 }
 
 // hasGapAt reports whether an entry is missing from the middle of the log. It reads the entry again
@@ -238,6 +274,39 @@ type snapshotStore struct {
 	*raft.FileSnapshotStore
 	dir  string
 	disk *disk
+
+	mu      sync.Mutex // guards durable
+	durable raft.SnapshotMeta
+}
+
+// lastDurable returns the ID, index and term of the newest snapshot that would survive a power failure, or
+// the zero value. Unlike newest, it does no I/O.
+func (s *snapshotStore) lastDurable() raft.SnapshotMeta {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.durable
+}
+
+// markDurable updates lastDurable. The node's own snapshot can finish after a newer one from the leader.
+func (s *snapshotStore) markDurable(meta raft.SnapshotMeta) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if meta.Index >= s.durable.Index {
+		s.durable = meta
+	}
+}
+
+// syncNewest makes the newest snapshot durable. An earlier process may have been killed just before.
+func (s *snapshotStore) syncNewest() error {
+	meta, err := s.newest()
+	if err != nil || meta.ID == "" {
+		return err
+	}
+	if err := syncDir(filepath.Join(s.dir, meta.ID)); err != nil {
+		return err
+	}
+	s.markDurable(meta)
+	return nil
 }
 
 // openSnapshotStore opens the snapshot directory and removes incomplete snapshots.
@@ -246,7 +315,7 @@ func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s/snapshots: %w", d.dir, err)
 	}
-	s := &snapshotStore{files, filepath.Join(d.dir, "snapshots"), d}
+	s := &snapshotStore{FileSnapshotStore: files, dir: filepath.Join(d.dir, "snapshots"), disk: d}
 	dirs, err := os.ReadDir(s.dir)
 	if err != nil {
 		return nil, err
@@ -330,14 +399,15 @@ func (s *snapshotStore) verifyMeta(id string) error {
 func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
 	sink, err := s.FileSnapshotStore.Create(version, index, term, conf, confIndex, trans)
-	return &snapshotSink{SnapshotSink: sink, store: s}, err
+	return &snapshotSink{SnapshotSink: sink, store: s, index: index, term: term}, err
 }
 
 // A snapshotSink writes meta.sum once the snapshot is complete.
 type snapshotSink struct {
 	raft.SnapshotSink
-	store  *snapshotStore
-	closed bool
+	store       *snapshotStore
+	index, term uint64
+	closed      bool
 }
 
 // Close implements raft.SnapshotSink.
@@ -349,6 +419,7 @@ func (s *snapshotSink) Close() error {
 	if err := s.finish(); err != nil {
 		return errors.Join(err, s.remove())
 	}
+	s.store.markDurable(raft.SnapshotMeta{ID: s.ID(), Index: s.index, Term: s.term})
 	return nil
 }
 
@@ -392,7 +463,11 @@ func openRaftFiles(d *disk, log *slog.Logger) (f raftFiles, err error) {
 	if f.snapshots, err = openSnapshotStore(d, newRaftLogger(log)); err != nil {
 		return f, err
 	}
-	return f, f.verify()
+	if err := f.verify(); err != nil {
+		return f, err
+	}
+	f.logs.snapshot = f.snapshots.lastDurable
+	return f, f.snapshots.syncNewest()
 }
 
 // bounds returns the newest snapshot, which is zero if there is none, and the range of the log.

@@ -19,8 +19,9 @@
 //   - raftLog.Set: a node that crashes while voting can vote twice in one term. Needed until issue
 //     661 is fixed.
 //   - raftLog.DeleteRange: a node discards applied entries that other nodes lost. Always needed.
-//   - raftLog.closeGap: installing a snapshot leaves a gap in the log, and the next start panics.
-//     Needed until Raft deletes the older entries itself.
+//   - raftLog.discardSuperseded and cachedLog: installing a snapshot leaves a gap in the log, on which
+//     the next start panics, or entries that were never committed. Needed until Raft deletes the
+//     older entries itself.
 //   - snapshotStore.List and Open: Raft skips a corrupt snapshot and uses an older one or none.
 //     Needed until Raft fails instead.
 //   - nodeAddr: two nodes with the same listen address win the same term. Needed until Raft records
@@ -50,6 +51,8 @@
 //     as it advances (issue 282). The method's comment explains why this is safe.
 //   - guardedTransport.InstallSnapshot: the leader sends a snapshot to a full disk over and over.
 //     Needed until Raft checks for space first.
+//   - guardedTransport.matchSnapshot: after one lost response, a follower receives the same snapshot
+//     until the leader changes. Needed until Raft compares the previous entry with its snapshot.
 //   - guardedTransport.redialing: an election fails on pooled connections that a restart broke.
 //     Needed until Raft redials.
 //   - inboundRaftConn: a leader that stalls while sending a snapshot keeps the receiver from
@@ -118,6 +121,9 @@ func (t *guardedTransport) Consumer() <-chan raft.RPC { return t.rpcs }
 
 // deliver passes an RPC to Raft and tracks whether a snapshot is being received.
 func (t *guardedTransport) deliver(rpc raft.RPC) {
+	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
+		t.matchSnapshot(req)
+	}
 	_, isSnapshot := rpc.Command.(*raft.InstallSnapshotRequest)
 	if isSnapshot {
 		t.node.network.receivingSnapshot.Store(true)
@@ -126,6 +132,16 @@ func (t *guardedTransport) deliver(rpc raft.RPC) {
 	// Raft handles RPCs one at a time, so accepting this one means that any snapshot is finished.
 	if !isSnapshot {
 		t.node.network.receivingSnapshot.Store(false)
+	}
+}
+
+// matchSnapshot makes Raft accept a previous entry that is the last one of this node's snapshot. Once
+// the log has a later entry, Raft would look only in the log. It does not check index 0.
+func (t *guardedTransport) matchSnapshot(req *raft.AppendEntriesRequest) {
+	snapshot := t.node.snapshots.lastDurable()
+	if req.PrevLogEntry == snapshot.Index && req.PrevLogTerm == snapshot.Term {
+		req.PrevLogEntry = 0
+		req.PrevLogTerm = 0
 	}
 }
 

@@ -3,8 +3,10 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -319,5 +321,100 @@ func TestLimitEntries(t *testing.T) {
 		if got := len(limitEntries(entries)); got != m.want {
 			t.Errorf("sizes %d: got %d entries, want %d", m.sizes, got, m.want)
 		}
+	}
+}
+
+// A scriptedFollower is a real Raft instance on real files, whose leader is the test.
+type scriptedFollower struct {
+	*raftNode
+	t      *testing.T
+	cache  cachedLog
+	leader *raft.NetworkTransport
+	addr   raft.ServerAddress
+	close  func()
+}
+
+var scriptedHeader = raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
+
+func startScriptedFollower(t *testing.T, ts *testStore) *scriptedFollower {
+	t.Helper()
+	n := newReadOnlyServer(ts).node
+	files, err := openRaftFiles(n.disk, n.log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.logs, n.snapshots = files.logs, files.snapshots
+	n.logs.applied = n.store.applied
+	cache, _ := raft.NewLogCache(128, n.logs)
+	inner := newTCPTransport(t)
+	f := &scriptedFollower{raftNode: n, t: t, cache: cachedLog{cache, n.logs}, leader: newTCPTransport(t), addr: inner.LocalAddr()}
+	conf, err := n.raftConfig()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, f.cache, n.logs, n.snapshots, newGuardedTransport(inner, n))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.raft.Store(r)
+	f.close = sync.OnceFunc(func() {
+		r.Shutdown().Error()
+		n.logs.db.Close()
+	})
+	t.Cleanup(f.close)
+	return f
+}
+
+// send sends the entry after prev, as the leader of a term, and reports whether it was accepted.
+func (f *scriptedFollower) send(term, prev, prevTerm, commit uint64) bool {
+	req := &raft.AppendEntriesRequest{
+		RPCHeader: scriptedHeader, Term: term, PrevLogEntry: prev, PrevLogTerm: prevTerm, LeaderCommitIndex: commit,
+		Entries: []*raft.Log{{Index: prev + 1, Term: term, Type: raft.LogNoop, AppendedAt: time.Now()}},
+	}
+	var resp raft.AppendEntriesResponse
+	if err := f.leader.AppendEntries("node1", f.addr, req, &resp); err != nil {
+		f.t.Error(err)
+	}
+	return resp.Success
+}
+
+// TestAppendAfterSnapshot repeats the first request after a snapshot, as if its response were lost.
+// The follower's old log, which was never committed, ends before, at or after the snapshot.
+func TestAppendAfterSnapshot(t *testing.T) {
+	t.Parallel()
+	const snapshotIndex = 5
+	state := takeSnapshot(t, newTestStore(t, t.TempDir()).st)
+	for _, oldEntries := range []uint64{0, 3, snapshotIndex, 7} {
+		t.Run(fmt.Sprint(oldEntries), func(t *testing.T) {
+			ts := newTestStore(t, t.TempDir())
+			f := startScriptedFollower(t, ts)
+			for prev := range oldEntries {
+				f.send(1, prev, min(prev, 1), 0)
+			}
+			install := &raft.InstallSnapshotRequest{
+				RPCHeader: scriptedHeader, SnapshotVersion: 1, Term: 3, LastLogIndex: snapshotIndex, LastLogTerm: 3,
+				Configuration: raft.EncodeConfiguration(raft.Configuration{}), Size: int64(len(state)),
+			}
+			if err := f.leader.InstallSnapshot("node1", f.addr, install, new(raft.InstallSnapshotResponse), bytes.NewReader(state)); err != nil {
+				t.Fatal(err)
+			}
+			for _, attempt := range []string{"first", "repeated", "after a restart"} {
+				if attempt == "after a restart" {
+					f.close()
+					f = startScriptedFollower(t, ts)
+				}
+				if f.send(3, snapshotIndex, 2, 0) {
+					t.Errorf("%s: accepted a previous entry of another term", attempt)
+				}
+				if !f.send(3, snapshotIndex, 3, snapshotIndex) {
+					t.Errorf("%s: refused the entry after the snapshot", attempt)
+				}
+				for index := range uint64(9) {
+					if err := f.cache.GetLog(index, new(raft.Log)); (err == nil) != (index == snapshotIndex+1) {
+						t.Errorf("%s: entry %d: got %v, want only the new entry", attempt, index, err)
+					}
+				}
+			}
+		})
 	}
 }
