@@ -75,6 +75,8 @@ func (s *server) notReadyReason(r readiness) string {
 	switch {
 	case s.stage.Load() != serving:
 		return "shutting down"
+	case n.disk.logLost.Load():
+		return errLogLost.Error()
 	case n.raft.Load() == nil:
 		return cmp.Or(waitReason, "starting")
 	case n.oldCluster.blockReason() != "":

@@ -297,6 +297,15 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
+// isReplaced reports whether path no longer leads to an open file, which original describes.
+func isReplaced(path string, original fs.FileInfo) bool {
+	current, err := os.Stat(path)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)
+	}
+	return !os.SameFile(original, current)
+}
+
 // syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
 func syncDir(dir string) error {
 	if isWindows {

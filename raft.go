@@ -176,7 +176,7 @@ func (n *raftNode) startRaft() error {
 	for _, task := range []func() error{
 		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.drainQueue,
 		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
-		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.snapshotOnLogGrowth,
+		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.watchLogFile, n.snapshotOnLogGrowth,
 	} {
 		n.startTask(task)
 	}
@@ -316,6 +316,9 @@ const maxBatchCommands, maxBatchBytes = 256, 1 << 20
 // applied and never will be.
 func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	start := time.Now()
+	if err := n.checkWritable(); err != nil {
+		return nil, err
+	}
 	if err := n.checkOpSupported(cmd.Op); err != nil {
 		return nil, err
 	}
@@ -348,6 +351,14 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		}
 		return nil, outcomeUnknown("timed out waiting for a quorum", nil)
 	}
+}
+
+// checkWritable returns errLogLost as the error of a write that is not applied, or nil.
+func (n *raftNode) checkWritable() error {
+	if err := n.disk.checkLogKept(); err != nil {
+		return errUnavailable.errorf("node %s refuses writes: %v", n.id, err)
+	}
+	return nil
 }
 
 // outcomeUnknown returns the error for a write that may or may not be applied. cause may be nil.
@@ -563,6 +574,30 @@ func (n *raftNode) stepDownIfDiskFull(statuses map[string]nodeStatus) {
 	}
 }
 
+// watchLogFile notices the loss of raft.db. A leader then steps down as soon as the others can elect a
+// successor without its vote. Until then it stays, so that reads continue.
+func (n *raftNode) watchLogFile() error {
+	for sleepContext(n.ctx, watchdogInterval) {
+		mustLeave := n.logs.checkFile() != nil && n.isLeaderInTerm(n.term())
+		if mustLeave && n.othersAreQuorum() {
+			n.stepDown() // logs any error
+		}
+	}
+	return nil
+}
+
+// othersAreQuorum reports whether enough other voters are reachable, and willing to vote.
+func (n *raftNode) othersAreQuorum() bool {
+	voters := n.members.voters()
+	willing := 0
+	for id, status := range n.peers.statuses(n.ctx, voters) {
+		if id != n.id && n.isCaughtUp(status) {
+			willing++
+		}
+	}
+	return willing > len(voters)/2
+}
+
 // pickSuccessor returns a reachable, caught-up voter to transfer leadership to. It prefers one that
 // has disk space and is not the node named by avoid. Raft's own choice could be a node that is
 // down.
@@ -582,7 +617,8 @@ func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (
 // rejects writes for as long as it is transferring leadership to a node that is far behind.
 func (n *raftNode) isCaughtUp(status nodeStatus) bool {
 	const maxLag = 256 // log entries
-	return status.Term > 0 && !status.Behind && status.Applied+maxLag >= n.store.applied().index
+	mayVote := status.Term > 0 && !status.Behind && !status.LogLost
+	return mayVote && status.Applied+maxLag >= n.store.applied().index
 }
 
 // transferLeadership waits until a member has applied what this node has, then makes it the leader.

@@ -29,7 +29,9 @@ import (
 // each entry carries a checksum in Log.Extensions, computed by the leader, and each stable value
 // ends with one. Any error is fatal, because the disk's contents are unknown after a failed fsync.
 type raftLog struct {
-	db            *raftboltdb.BoltStore
+	mu sync.RWMutex // read-locked to use logFile, and write-locked to replace it
+	logFile
+
 	path          string
 	disk          *disk
 	appendedBytes atomic.Int64 // since snapshotOnLogGrowth last took a snapshot
@@ -43,28 +45,57 @@ type raftLog struct {
 func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
 	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
 	l.snapshot = new(snapshotStore).lastDurable // none, until openRaftFiles has found them
-	err := recoverTx(l.path, func() (err error) {
-		// Every append writes the whole freelist, which is long once the log has been compacted;
-		// docs/reference/benchmarks.md has the cost. With NoFreelistSync, however, bbolt rebuilds
-		// it at startup in its own goroutine, where corruption causes a panic that we cannot turn
-		// into a useful message.
-		opts := &bbolt.Options{
-			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
-			InitialMmapSize: initialMmapSize(1 << 30),
-		}
-		l.db, err = raftboltdb.New(raftboltdb.Options{Path: l.path, MsgpackUseNewTimeFormat: true, BoltOptions: opts})
-		return err
-	})
-	if err != nil {
+	var err error
+	if l.logFile, err = openLogFile(l.path); err != nil {
 		return nil, fmt.Errorf("open %s: %w; %s", l.path, err, recoveryAdvice(err, adviceCheckDisk+"; or, "+adviceRejoin))
 	}
 	return l, nil
+}
+
+// A logFile is an open raft.db.
+type logFile struct {
+	db       *raftboltdb.BoltStore
+	identity fs.FileInfo
+}
+
+func openLogFile(path string) (f logFile, err error) {
+	// Every append writes the whole freelist. With NoFreelistSync, however, bbolt would rebuild it at
+	// startup in its own goroutine, where corruption causes a panic that we cannot turn into a useful
+	// message.
+	opts := &bbolt.Options{Timeout: time.Second, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize(1 << 30)}
+	err = recoverTx(path, func() (err error) {
+		f.db, err = raftboltdb.New(raftboltdb.Options{Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: opts})
+		return err
+	})
+	if err != nil {
+		return logFile{}, err
+	}
+	if f.identity, err = os.Stat(path); err != nil {
+		return logFile{}, errors.Join(err, f.db.Close())
+	}
+	return f, nil
+}
+
+// checkFile returns errLogLost if raft.db has been deleted or replaced, now or earlier.
+func (l *raftLog) checkFile() error {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.checkFileLocked()
+}
+
+func (l *raftLog) checkFileLocked() error {
+	if isReplaced(l.path, l.identity) && !l.disk.logLost.Swap(true) {
+		l.disk.log.Error("this node has lost its Raft log, and refuses writes and votes", "file", l.path, "error", errLogLost)
+	}
+	return l.disk.checkLogKept()
 }
 
 // mustDo runs f under the disk watchdog. It exits with the given advice on any error other than a
 // missing entry or key.
 func (l *raftLog) mustDo(op, advice string, f func() error) error {
 	defer l.disk.trackOp(op + " " + l.path)()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	err := recoverTx(l.path, f)
 	if err != nil && err != raft.ErrLogNotFound && err != raftboltdb.ErrKeyNotFound {
 		l.disk.halt(fmt.Errorf("%s %s: %w; %s", op, l.path, err, recoveryAdvice(err, advice)))
@@ -398,6 +429,9 @@ func (s *snapshotStore) verifyMeta(id string) error {
 // Create implements raft.SnapshotStore.
 func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+	if err := s.disk.checkLogKept(); err != nil { // Raft would create the data directory again
+		return nil, err
+	}
 	sink, err := s.FileSnapshotStore.Create(version, index, term, conf, confIndex, trans)
 	return &snapshotSink{SnapshotSink: sink, store: s, index: index, term: term}, err
 }

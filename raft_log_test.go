@@ -425,3 +425,90 @@ func TestTruncateAppliedEntries(t *testing.T) {
 		}
 	}
 }
+
+// lostLogNotice is part of everything that a node says about the loss of its raft.db.
+const lostLogNotice = "raft.db was deleted or replaced"
+
+// loseData deletes the data directory of a running node, and waits until the node has noticed.
+func (n *node) loseData(t *testing.T) {
+	t.Helper()
+	eventually(t, waitTimeout, func() error { return os.RemoveAll(n.data) })
+	n.waitForStatus(t, http.StatusServiceUnavailable, lostLogNotice)
+}
+
+// TestLostLogOnSingleServer checks that the server refuses writes, and that its backup saves the data.
+func TestLostLogOnSingleServer(t *testing.T) {
+	t.Parallel()
+	for name, lose := range map[string]func(dir string) error{
+		"all data deleted": func(dir string) error { return os.RemoveAll(filepath.Dir(dir)) },
+		"log deleted":      func(dir string) error { return os.Remove(filepath.Join(dir, "raft.db")) },
+		"replaced by a copy": func(dir string) error {
+			return errors.Join(os.CopyFS(dir+".copy", os.DirFS(dir)), os.RemoveAll(dir), os.Rename(dir+".copy", dir))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t, 1)
+			c.expectedErrors = []string{lostLogNotice}
+			n := c.nodes[0]
+			n.put(t, "app", "k", "kept")
+			if err := lose(n.data); err != nil {
+				t.Fatal(err)
+			}
+			n.waitForStatus(t, http.StatusServiceUnavailable, lostLogNotice)
+			resp, err := do("PUT", n.url+keyPath("app", "k"), adminKey, `{"value":"lost"}`)
+			if err != nil {
+				t.Fatal(err)
+			}
+			mustContain(t, strings.TrimSpace(string(resp.body)), lostLogNotice, "not-applied")
+			s := newShell(t, adminKey, n)
+			s.wantExit(1, "", "status", lostLogNotice)
+			s.wantExit(0, "", "backup saved")
+
+			n.stop()
+			if got := strings.Count(n.logOutput(), "level=ERROR"); got != 1 {
+				t.Errorf("got %d errors in the log, want 1", got)
+			}
+			marker, _ := os.ReadFile(filepath.Join(n.data, "state.mark"))
+			if isClean := string(marker) == markerClean; isClean != (name == "log deleted") {
+				t.Errorf("got the marker %q, which must vouch only for the node's own state.db", marker)
+			}
+			n.wipe()
+			if code, _, log := runNode(t, c.dir, append(n.args, "-restore", filepath.Join(s.dir, "saved"))...); code != 0 {
+				t.Fatal(log)
+			}
+			c.start()
+			if got := n.get(t, "app", "k").Value; got != "kept" {
+				t.Errorf("restored %q, want kept", got)
+			}
+		})
+	}
+}
+
+// TestLostLogInCluster checks that a leader steps down and stores nothing more, that it serves a backup
+// without a quorum, and that a restart repairs it.
+func TestLostLogInCluster(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.expectedErrors = []string{lostLogNotice}
+	lost, others := c.roles()
+	before := lost.put(t, "app", "k", "before")
+	lost.loseData(t)
+	leader := waitForLeader(t, others)
+	leader.put(t, "app", "k", "after")
+	newShell(t, adminKey, leader).wantExit(1, "", "status", lostLogNotice)
+
+	for _, n := range others {
+		n.stop()
+	}
+	newShell(t, adminKey, lost).wantExit(0, "", "backup -stale saved", fmt.Sprintf("revision %d ", before.Revision))
+	lost.stop()
+	if fileExists(lost.data) {
+		t.Errorf("the node has created %s again", lost.data)
+	}
+	c.start()
+	c.converge()
+	if got := lost.get(t, "app", "k").Value; got != "after" {
+		t.Errorf("got %q, want after", got)
+	}
+}

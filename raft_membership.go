@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -157,12 +158,8 @@ func (ms *membership) quorumHasSpace(grows bool) bool {
 	if !ms.node.disk.hasSpace(grows) {
 		return false
 	}
-	var statuses map[string]nodeStatus
-	if p := ms.peerStatuses.Load(); p != nil {
-		statuses = *p
-	}
 	var full []string
-	for id, status := range statuses {
+	for id, status := range ms.lastStatuses() {
 		if id != ms.node.id && (status.Stuck || grows && status.Full) {
 			full = append(full, id)
 		}
@@ -173,6 +170,33 @@ func (ms *membership) quorumHasSpace(grows bool) bool {
 	voters := ms.voters()
 	quorum := len(voters)/2 + 1
 	return len(slices.DeleteFunc(voters, func(m member) bool { return slices.Contains(full, m.Id) })) >= quorum
+}
+
+// describeShortage names the nodes that make quorumHasSpace fail, each with its largest file.
+func (ms *membership) describeShortage() string {
+	const format = "%s, whose largest file is %s"
+	if !ms.node.disk.hasSpace(true) {
+		return fmt.Sprintf(format, ms.node.id, ms.node.disk.largestFile())
+	}
+	var nodes []string
+	for id, status := range ms.lastStatuses() {
+		switch {
+		case status.LogLost:
+			nodes = append(nodes, id+", whose raft.db was deleted or replaced")
+		case status.Full:
+			nodes = append(nodes, fmt.Sprintf(format, id, cmp.Or(status.Largest, "unknown")))
+		}
+	}
+	slices.Sort(nodes)
+	return cmp.Or(strings.Join(nodes, ", and on "), "too many followers")
+}
+
+// lastStatuses returns the members that responded to the leader's latest poll, or nil on a follower.
+func (ms *membership) lastStatuses() map[string]nodeStatus {
+	if statuses := ms.peerStatuses.Load(); statuses != nil {
+		return *statuses
+	}
+	return nil
 }
 
 // lag returns how many Raft entries each other member is behind. It returns nil on a follower.
@@ -222,6 +246,9 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		if row.Role == "nonvoter" && !m.voter && !m.replica {
 			row.Problems = append(row.Problems, "not a voter yet")
 		}
+		if statuses[m.Id].LogLost {
+			row.Problems = append(row.Problems, errLogLost.Error())
+		}
 		if statuses[m.Id].Full {
 			row.Problems = append(row.Problems, "low disk space")
 		}
@@ -240,6 +267,9 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 // at a time, and only on the leader. raft.AddNonvoter also updates the address of an existing
 // member, and a voter keeps its vote.
 func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error {
+	if err := ms.node.checkWritable(); err != nil {
+		return err
+	}
 	r := ms.node.raft.Load()
 	id := raft.ServerID(m.Id)
 	timeout := ms.node.cfg.requestTimeout()

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -331,6 +332,28 @@ func TestStatusLowDisk(t *testing.T) {
 	c := startCluster(t, 1, withConfig("Storage", "MinFreeMiB", 1_000_000))
 	c.expectedErrors = []string{"disk nearly full"}
 	newShell(t, readerKey, c.nodes[0]).waitForStatusOutput(1, `^node1 .* low disk space$`)
+}
+
+// TestDiskFullNamesLargestFile checks the error for the leader's own disk, and for those of followers.
+func TestDiskFullNamesLargestFile(t *testing.T) {
+	t.Parallel()
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	startInmemRaft(t, s.node, nil, "a", "b")
+	d := s.node.disk
+	write := &pendingWrite{cmd: setCommand("app", "k", "v")}
+	for name, size := range map[string]*atomic.Uint64{"state.db": &d.stateSize, "raft.db": &d.raftSize, "snapshots": &d.snapshotsSize} {
+		size.Store(1 << 40)
+		d.free.Store(0)
+		mustContain(t, fmt.Sprint(s.checkDiskSpace(write)), name)
+
+		status, err := s.node.localStatus("a", 0, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d.refreshUsage()
+		s.node.members.peerStatuses.Store(&map[string]nodeStatus{"a": status})
+		mustContain(t, fmt.Sprint(s.checkDiskSpace(write)), name)
+	}
 }
 
 // TestStatusOfOlderServer checks the assessment of rows that have no problems field.

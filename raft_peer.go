@@ -135,6 +135,9 @@ type nodeStatus struct {
 	Leader   string `json:"leader"`  // the leader's address, if known
 	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
+	LogLost bool   `json:"logLost,omitzero"` // see errLogLost; Stuck is then set too
+	Largest string `json:"largest,omitzero"` // with Full; see disk.largestFile
+
 	Knows    []opName `json:"knows"`    // see gatedOps
 	KnowsApp bool     `json:"knowsApp"` // the role app; a leader of 2d1cdcc asks for it
 
@@ -370,6 +373,13 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Knows:    gatedOps(),
 		KnowsApp: true,
 		Time:     wallClock(),
+	}
+	if n.disk.logLost.Load() {
+		status.LogLost = true
+		status.Stuck = true
+	}
+	if status.Full {
+		status.Largest = n.disk.largestFile()
 	}
 	if n.warnings != nil {
 		status.Warnings = n.warnings()

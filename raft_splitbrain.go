@@ -271,6 +271,9 @@ func (g *oldClusterGuard) monitor() error {
 		if !seen && !gone {
 			continue
 		}
+		if g.node.logs.checkFile() != nil {
+			continue // the directory may be gone too
+		}
 		if err := g.node.identity.setNoOldCluster(gone); err != nil {
 			g.node.disk.halt(fmt.Errorf("write %s: %w; %s", g.node.identity.path(), err, adviceCheckDisk))
 		}

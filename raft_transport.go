@@ -165,6 +165,9 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 		if t.node.catchingUp() {
 			return errors.New("this node lost its data and does not vote until it has caught up")
 		}
+		return t.node.disk.checkLogKept()
+	case *raft.TimeoutNowRequest:
+		return t.node.disk.checkLogKept()
 	case *raft.AppendEntriesRequest:
 		// Beyond the entries in this request, the local log may hold some that were never
 		// committed. Cap the commit index so that Raft does not apply them.
@@ -346,11 +349,17 @@ func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddre
 
 // RequestVote implements raft.Transport.
 func (t *guardedTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if err := t.node.disk.checkLogKept(); err != nil { // a candidate votes for itself
+		return err
+	}
 	return t.redialing(id, func() error { return t.NetworkTransport.RequestVote(id, to, args, resp) })
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if err := t.node.disk.checkLogKept(); err != nil {
+		return err
+	}
 	return t.redialing(id, func() error { return t.NetworkTransport.RequestPreVote(id, to, args, resp) })
 }
 

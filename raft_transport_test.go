@@ -10,6 +10,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -416,5 +418,40 @@ func TestAppendAfterSnapshot(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestLostLogPromisesNothing checks each way in which Raft would rely on a deleted raft.db.
+func TestLostLogPromisesNothing(t *testing.T) {
+	t.Parallel()
+	f := startScriptedFollower(t, newTestStore(t, t.TempDir()))
+	path := f.logs.path
+	if err := errors.Join(f.logs.checkFile(), os.Rename(path, path+".away")); err != nil {
+		t.Fatal(err)
+	}
+	f.logs.checkFile()
+	if err := os.Rename(path+".away", path); err != nil { // only a restart helps
+		t.Fatal(err)
+	}
+
+	trans := newGuardedTransport(newTCPTransport(t), f.raftNode)
+	_, snapshotErr := f.snapshots.Create(1, 1, 1, raft.Configuration{}, 1, nil)
+	_, proposeErr := f.proposeInternal(&command{Op: opBegin})
+	for name, err := range map[string]error{
+		"file":         f.logs.checkFile(),
+		"append":       trans.check(raft.RPC{Command: &raft.AppendEntriesRequest{Entries: []*raft.Log{{Index: 1}}}}),
+		"snapshot":     trans.check(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1}}),
+		"vote":         trans.check(raft.RPC{Command: &raft.RequestVoteRequest{}}),
+		"pre-vote":     trans.check(raft.RPC{Command: &raft.RequestPreVoteRequest{}}),
+		"takeover":     trans.check(raft.RPC{Command: &raft.TimeoutNowRequest{}}),
+		"own vote":     trans.RequestVote("a", "", &raft.RequestVoteRequest{}, &raft.RequestVoteResponse{}),
+		"own pre-vote": trans.RequestPreVote("a", "", &raft.RequestPreVoteRequest{}, &raft.RequestPreVoteResponse{}),
+		"own snapshot": snapshotErr,
+		"command":      proposeErr,
+		"membership":   f.members.change(raft.AddVoter, member{}),
+	} {
+		if err == nil || !strings.Contains(err.Error(), lostLogNotice) {
+			t.Errorf("%s: got %v, want a refusal", name, err)
+		}
 	}
 }

@@ -6,6 +6,8 @@
 //  2. Without space for a copy of the store, snapshots and backups fail (reserveCopy).
 //  3. Below minAppendSpace, deletes fail too, and followers reject entries (checkReplicationSpace).
 //  4. If an append fails, the process exits (raftLog.mustDo).
+//
+// A node whose raft.db is deleted or replaced stores nothing more, but keeps running (errLogLost).
 
 package main
 
@@ -62,6 +64,7 @@ type disk struct {
 	raftSize      atomic.Uint64 // raft.db
 	snapshotsSize atomic.Uint64
 	reserved      atomic.Uint64 // for copies of the store that are being written
+	logLost       atomic.Bool   // see raftLog.checkFile
 
 	mu        sync.Mutex // guards the fields below
 	inFlight  map[*diskOp]bool
@@ -78,6 +81,18 @@ func newDisk(dir string, minFree uint64, log *slog.Logger, halt func(error)) *di
 	d := &disk{dir: dir, minFree: minFree, log: log, halt: halt, inFlight: map[*diskOp]bool{}}
 	d.refreshUsage()
 	return d
+}
+
+// errLogLost is why a node refuses entries, snapshots and votes: a restart would forget them. The node
+// does not exit, because its open files may be the last copy of the data.
+var errLogLost = errors.New(`raft.db was deleted or replaced; run "confman backup -stale FILE" against this node before you restart it`)
+
+// checkLogKept returns errLogLost once raftLog.checkFile has.
+func (d *disk) checkLogKept() error {
+	if d.logLost.Load() {
+		return errLogLost
+	}
+	return nil
 }
 
 // haltDiverged exits because this node has committed changes that the leader does not have. The
@@ -133,7 +148,8 @@ func (d *disk) watchSpace() {
 		d.refreshUsage()
 		full := !d.hasSpace(true)
 		if full && !wasFull {
-			d.log.Error("disk nearly full; as leader, this node accepts only deletes", "free", d.free.Load(), "minimum", d.requiredFree())
+			d.log.Error("disk nearly full; as leader, this node accepts only deletes",
+				"free", d.free.Load(), "minimum", d.requiredFree(), "largest", d.largestFile())
 		} else if !full && wasFull {
 			d.log.Info("disk space is available again", "free", d.free.Load())
 		}
@@ -149,6 +165,18 @@ func (d *disk) refreshUsage() {
 	if free, err := freeBytes(d.dir); err == nil {
 		d.free.Store(free)
 	}
+}
+
+// largestFile returns the name and size of what takes the most space in the data directory.
+func (d *disk) largestFile() string {
+	name, size := "state.db", d.stateSize.Load()
+	if s := d.raftSize.Load(); s > size {
+		name, size = "raft.db", s
+	}
+	if s := d.snapshotsSize.Load(); s > size {
+		name, size = "snapshots", s
+	}
+	return fmt.Sprintf("%s (%d MiB)", name, size>>20)
 }
 
 // totalFileSize returns the total size of the files that exist.
@@ -173,8 +201,11 @@ func (d *disk) hasSpace(addsData bool) bool {
 }
 
 // checkReplicationSpace returns an error if there is no space for a snapshot of the given size from
-// the leader, or for log entries if snapshotSize is 0.
+// the leader, or for log entries if snapshotSize is 0. A node that has lost its log has space for neither.
 func (d *disk) checkReplicationSpace(snapshotSize uint64) error {
+	if err := d.checkLogKept(); err != nil {
+		return err
+	}
 	need := min(d.minFree, minAppendSpace)
 	if snapshotSize > 0 {
 		need = d.minFree + 2*snapshotSize // it is saved, then restored next to the old store
@@ -193,7 +224,7 @@ func (d *disk) checkReplicationSpace(snapshotSize uint64) error {
 	}
 	err := fmt.Errorf("%s has %d bytes free, but %d are required", d.dir, free, need)
 	if !wasRejecting {
-		d.log.Error("disk full; rejecting entries from the leader", "error", err)
+		d.log.Error("disk full; rejecting entries from the leader", "error", err, "largest", d.largestFile())
 	}
 	return err
 }
