@@ -140,6 +140,9 @@ func nodeMain(id string) {
 	if os.Getenv("TEST_IS_IDLE") != "" {
 		commitTimeout *= 10 // which cuts the CPU time of an idle cluster
 	}
+	if os.Getenv("TEST_SMALL_LOG") != "" {
+		shrinkLogLimits()
+	}
 	if offset, err := time.ParseDuration(os.Getenv("TEST_CLOCK_OFFSET")); err == nil {
 		wallClock = func() time.Time { return time.Now().UTC().Add(offset) }
 	}

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
@@ -471,4 +472,46 @@ func (c *cluster) writeAddresses() {
 		rows = append(rows, n.configEntry(host))
 	}
 	c.configure(withConfig("Cluster", "Nodes", rows))
+}
+
+// awaitRewrite returns at a random moment of a rewrite of raft.db, or just after it. The node needs
+// useSmallLog, and writes.
+func (n *node) awaitRewrite(rng *rand.Rand) {
+	n.tb.Helper()
+	copied := filepath.Join(n.data, "raft.db"+restoreSuffix)
+	deadline := time.Now().Add(waitTimeout)
+	await := func(exists bool) {
+		for fileExists(copied) != exists {
+			if time.Now().After(deadline) {
+				n.tb.Fatalf("%s has not rewritten its log", n.id)
+			}
+			time.Sleep(100 * time.Microsecond)
+		}
+	}
+	await(true)
+	if atRename := rng.IntN(2) == 0; atRename {
+		await(false)
+	}
+	time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
+}
+
+// checkStepBack checks, with CONFMAN_LONG, that the latest release rebuilds the same state from the
+// nodes' snapshots and logs, and accepts a write.
+func (c *cluster) checkStepBack(t *testing.T) {
+	if os.Getenv("CONFMAN_LONG") == "" {
+		return
+	}
+	old := releaseBinary(t, latestRelease)
+	want := c.converge()
+	c.stop()
+	for _, n := range c.nodes[1:] {
+		if err := os.Remove(filepath.Join(n.data, "state.db")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.startWith(old)
+	if got := c.converge(); got.Hash != want.Hash {
+		t.Errorf("%s has revision %d, want %d with the same hash", latestRelease, got.Revision, want.Revision)
+	}
+	c.leader().put(t, "app", "release", latestRelease)
 }

@@ -126,7 +126,12 @@ func (f *stagedFile) commit() error {
 	if err := os.Rename(f.tmp, f.path); err != nil { // fails for a bind mount, as in containers
 		return f.wrap(err)
 	}
-	err := syncDir(filepath.Dir(f.path))
+	return syncRename(f.path)
+}
+
+// syncRename makes a rename to path durable, where that is possible.
+func syncRename(path string) error {
+	err := syncDir(filepath.Dir(path))
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
 		return nil // the directory is write-only, or its file system cannot sync one
 	}

@@ -176,7 +176,7 @@ func (n *raftNode) startRaft() error {
 	for _, task := range []func() error{
 		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.drainQueue,
 		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
-		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.watchLogFile, n.snapshotOnLogGrowth,
+		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.watchLogFile, n.compactLoop,
 	} {
 		n.startTask(task)
 	}
@@ -200,7 +200,7 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 
 	conf.CommitTimeout = commitTimeout
 	conf.MaxAppendEntries = 64 // see also maxAppendBytes
-	conf.TrailingLogs = 1024
+	conf.TrailingLogs = 1024   // see also trailingBytes
 
 	// Skip the restore if the store already contains the latest snapshot.
 	snapshot, err := n.snapshots.newest()

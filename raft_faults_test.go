@@ -158,9 +158,19 @@ func TestSoak(t *testing.T) {
 func TestPausedLeader(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
-	c := startCluster(t, 3, fastElections)
+	rng := seededRand(t)
+	c := newCluster(t, 3, fastElections)
+	c.useSmallLog()
+	c.start()
 	load := startWorkload(c, 48)
-	for range 100 {
+	for round := range 100 {
+		if round%10 == 0 {
+			victim := c.nodes[rng.IntN(3)]
+			victim.awaitRewrite(rng)
+			victim.kill()
+			victim.start()
+			c.waitReady()
+		}
 		old := c.leader()
 		old.pause()
 		load.awaitWrites(50)
@@ -169,8 +179,13 @@ func TestPausedLeader(t *testing.T) {
 	}
 	load.check()
 
-	c.followers()[0].pause()
-	c.leader().stop() // a hung follower must not block shutdown
+	leader, followers := c.roles()
+	followers[0].pause()
+	leader.stop() // a hung follower must not block shutdown
+	followers[0].resume()
+	leader.start()
+	c.waitReady()
+	c.checkStepBack(t)
 }
 
 // inNetworkNamespace reruns the test in a child process with its own network namespace. It returns
@@ -527,6 +542,7 @@ func TestFaults(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
 	c, proxies := newLinkedCluster(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
+	c.useSmallLog()
 	c.start()
 	load := startWorkload(c, 12)
 	work := func() { // lets some writes through
@@ -541,6 +557,13 @@ func TestFaults(t *testing.T) {
 			leader.kill()
 			work()
 			leader.start()
+		}},
+		{"a node is killed in a rewrite", func(*node, []*node) {
+			victim := c.nodes[rng.IntN(3)]
+			victim.awaitRewrite(rng)
+			victim.kill()
+			work()
+			victim.start()
 		}},
 		{"all nodes are killed", func(*node, []*node) {
 			for _, n := range c.nodes {
@@ -612,6 +635,7 @@ func TestFaults(t *testing.T) {
 	}
 	work()
 	load.check()
+	c.checkStepBack(t)
 }
 
 // block blocks or unblocks one direction.

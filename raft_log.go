@@ -34,7 +34,7 @@ type raftLog struct {
 
 	path          string
 	disk          *disk
-	appendedBytes atomic.Int64 // since snapshotOnLogGrowth last took a snapshot
+	appendedBytes atomic.Int64 // since the compactor last took a snapshot
 
 	applied         func() *appliedState     // returns what the store has applied
 	snapshot        func() raft.SnapshotMeta // see snapshotStore.lastDurable
@@ -59,9 +59,9 @@ type logFile struct {
 }
 
 func openLogFile(path string) (f logFile, err error) {
-	// Every append writes the whole freelist. With NoFreelistSync, however, bbolt would rebuild it at
-	// startup in its own goroutine, where corruption causes a panic that we cannot turn into a useful
-	// message.
+	// Every append writes the whole freelist, which rewrite keeps short. With NoFreelistSync, bbolt
+	// would rebuild it at startup in its own goroutine, where corruption causes a panic that we cannot
+	// turn into a useful message.
 	opts := &bbolt.Options{Timeout: time.Second, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize(1 << 30)}
 	err = recoverTx(path, func() (err error) {
 		f.db, err = raftboltdb.New(raftboltdb.Options{Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: opts})
@@ -261,6 +261,9 @@ func (l *raftLog) Set(k, v []byte) error {
 }
 
 func (l *raftLog) setWithChecksum(k, v []byte) error {
+	if !slices.Contains(stableKeys, string(k)) {
+		return fmt.Errorf("stableKeys lacks %s, so a rewrite would lose it", k)
+	}
 	value := slices.Concat(v, valueChecksum(k, v))
 	return l.mustDo("write term or vote to", adviceCheckDisk, func() error { return l.db.Set(k, value) })
 }
@@ -342,6 +345,7 @@ func (s *snapshotStore) syncNewest() error {
 
 // openSnapshotStore opens the snapshot directory and removes incomplete snapshots.
 func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
+	// Raft must retain two, because it deletes old ones before meta.sum completes the new one.
 	files, err := raft.NewFileSnapshotStoreWithLogger(d.dir, 2, log)
 	if err != nil {
 		return nil, fmt.Errorf("open %s/snapshots: %w", d.dir, err)
@@ -494,6 +498,9 @@ func openRaftFiles(d *disk, log *slog.Logger) (f raftFiles, err error) {
 	if f.logs, err = openRaftLog(d, nil); err != nil {
 		return f, err
 	}
+	if err := f.logs.recoverRewrite(); err != nil {
+		return f, err
+	}
 	if f.snapshots, err = openSnapshotStore(d, newRaftLogger(log)); err != nil {
 		return f, err
 	}
@@ -537,10 +544,11 @@ func (f raftFiles) verify() error {
 	if last > 0 && (f.logs.GetLog(first, &e) != nil || f.logs.GetLog(last, &e) != nil) { // Raft would panic
 		return f.incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
 	}
-	for index := snapshot.Index + 1; index < last; index++ {
+	for index := snapshot.Index + 1; index <= last; index++ {
 		if err := f.logs.GetLog(index, &e); err != nil {
 			return f.incomplete("entry %d of the Raft log: %w", index, err)
 		}
+		f.logs.appendedBytes.Add(int64(len(e.Data)))
 	}
 
 	_, termErr := f.logs.GetUint64([]byte("CurrentTerm"))
@@ -570,17 +578,4 @@ func (f raftFiles) checkReaches(applied uint64) error {
 
 func (f raftFiles) incomplete(format string, args ...any) error {
 	return fmt.Errorf("data directory %s is incomplete: %w; %s", f.logs.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
-}
-
-// snapshotOnLogGrowth takes a snapshot whenever the log has grown by 64 MiB, so that Raft can
-// compact it. Raft's own threshold counts entries, not bytes.
-func (n *raftNode) snapshotOnLogGrowth() error {
-	const threshold = 64 << 20
-	for sleepContext(n.ctx, time.Second) {
-		if size := n.logs.appendedBytes.Load(); size >= threshold {
-			n.logs.appendedBytes.Add(-size)
-			n.raft.Load().Snapshot().Error() // Raft logs any error
-		}
-	}
-	return nil
 }

@@ -247,8 +247,8 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 
 // maxAppendBytes is the approximate size limit of one AppendEntries request, and so of one write on
 // a follower. It takes two seconds at 20 Mbit/s. A lower limit would cause more repeated reads,
-// because Raft always loads 64 entries and reloads those that were not sent.
-const maxAppendBytes = 4 << 20
+// because Raft always loads 64 entries and reloads those that were not sent. Only tests change it.
+var maxAppendBytes = 4 << 20
 
 // AppendEntries implements raft.Transport. Raft limits a request by entry count only, so this
 // method trims args.Entries to maxAppendBytes. Raft then continues after the last entry left in

@@ -341,11 +341,7 @@ var scriptedHeader = raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: [
 func startScriptedFollower(t *testing.T, ts *testStore) *scriptedFollower {
 	t.Helper()
 	n := newReadOnlyServer(ts).node
-	files, err := openRaftFiles(n.disk, n.log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.logs, n.snapshots = files.logs, files.snapshots
+	openFiles(t, n)
 	n.logs.applied = n.store.applied
 	cache, _ := raft.NewLogCache(128, n.logs)
 	inner := newTCPTransport(t)

@@ -245,11 +245,15 @@ func (d *disk) handleSpaceCheck(_ context.Context, q url.Values) (any, error) {
 // progress. A copy may use the space that writes must leave free. Call release once the copy is
 // complete or deleted.
 func (d *disk) reserveCopy() (release func(), err error) {
-	size := d.stateSize.Load()
+	return d.reserve("the store", d.stateSize.Load())
+}
+
+// reserve is reserveCopy for anything of the given size.
+func (d *disk) reserve(what string, size uint64) (release func(), err error) {
 	need := d.reserved.Add(size) + minAppendSpace
 	if free := d.free.Load(); free < need {
 		d.reserved.Add(-size)
-		return nil, fmt.Errorf("copying the store requires %d bytes, but the disk has %d free; free some space", need, free)
+		return nil, fmt.Errorf("copying %s requires %d bytes, but the disk has %d free; free some space", what, need, free)
 	}
 	return func() { d.reserved.Add(-size) }, nil
 }

@@ -304,6 +304,7 @@ func TestPowerCut(t *testing.T) {
 	r := seededRand(t)
 	c, vols := newVolumeCluster(t, 3, 1024, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.expectedErrors = []string{"input/output error"} // between the power cut and the kill
+	c.useSmallLog()
 	c.start()
 	load := startWorkload(c, 8)
 	for round := range rounds(2, 40) {
@@ -313,6 +314,9 @@ func TestPowerCut(t *testing.T) {
 			victims = []*node{c.nodes[r.IntN(3)]}
 		}
 		flag := []uint32{shutdownLogFlush, shutdownNoLogFlush}[r.IntN(2)]
+		if round%3 != 0 {
+			victims[0].awaitRewrite(r)
+		}
 		for _, n := range victims {
 			vols[n].ioctl(ioctlShutdown, flag)
 			n.cmd.Process.Kill() // the process loses power too
@@ -339,6 +343,7 @@ func TestPowerCut(t *testing.T) {
 		}
 	}
 	load.check()
+	c.checkStepBack(t)
 }
 
 // TestPowerCutWithQuorumLoss cuts power to all nodes and recovers only one disk. Every write that
@@ -740,6 +745,30 @@ func TestReclaimSpace(t *testing.T) {
 	n.stop()
 	n.start()
 	c.waitReady()
-	s.wantExit(0, "", "set app probe=y")
+	eventually(t, waitTimeout, func() error {
+		if size := totalFileSize(globIn(n.data, "snapshots/*/*")...); size > 10<<20 {
+			return fmt.Errorf("the snapshots still have %d bytes", size)
+		}
+		return nil
+	})
+	n.retryUntilStatus(t, "PUT", keyPath("app", "probe"), `{"value":"y"}`, http.StatusOK, http.StatusInsufficientStorage)
 	c.verifyAuditLogs()
+}
+
+// TestLogDoesNotFillVolume writes an unchanged value, which adds only to the log, until that amounts to
+// several times the room that the volume has for it. A burst may be refused for a moment.
+func TestLogDoesNotFillVolume(t *testing.T) {
+	t.Parallel()
+	body := fmt.Sprintf(`{"value":"%s"}`, strings.Repeat("x", 500_000))
+	for _, test := range []struct{ minFree, writes int }{{256, 500}, {320, 200}} { // room for more and less than snapshotBytes
+		c, _ := newVolumeCluster(t, 1, 400, withConfig("Storage", "MinFreeMiB", test.minFree))
+		c.expectedErrors = []string{"disk nearly full"}
+		c.start()
+		n := c.nodes[0]
+		n.request(t, "PUT", keyPath("job", "blob"), body)
+		for range test.writes {
+			n.retryUntilStatus(t, "PUT", keyPath("job", "blob"), body, http.StatusOK, http.StatusInsufficientStorage)
+		}
+		c.checkAndStop()
+	}
 }
