@@ -101,6 +101,7 @@ func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api htt
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
 	n.logs, n.snapshots = files.logs, files.snapshots
 	n.logs.applied = st.applied
+	n.logs.needsFollower = n.needsFollower
 	n.warnings = warnings
 	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
 	if err != nil {
@@ -227,6 +228,7 @@ func (n *raftNode) Close() error {
 		err = errors.Join(err, shutdown.Error())
 	}
 	n.network.Close()
+	n.logs.awaitDurable(anyIndex)
 	return errors.Join(err, n.logs.db.Close())
 }
 
@@ -245,6 +247,11 @@ func (n *raftNode) isLeader() bool {
 	return r != nil && r.State() == raft.Leader && n.leaderTerm.Load() == r.CurrentTerm() &&
 		n.oldCluster.blockReason() == ""
 }
+
+// needsFollower reports whether this node is a leader that cannot commit without another voter. The
+// result is current in raftLog.StoreLogs only because Raft publishes the membership on the goroutine
+// that calls StoreLogs.
+func (n *raftNode) needsFollower() bool { return n.isLeader() && len(n.members.voters()) > 1 }
 
 // isLeaderInTerm reports whether Raft is in the leader state in the given term.
 func (n *raftNode) isLeaderInTerm(term uint64) bool {

@@ -40,6 +40,9 @@ type raftLog struct {
 	snapshot        func() raft.SnapshotMeta // see snapshotStore.lastDurable
 	pendingVoteTerm []byte                   // see Set
 	superseded      atomic.Uint64            // the last entry that discardSuperseded has deleted
+
+	needsFollower func() bool                   // see raftNode.needsFollower; nil means no
+	pending       atomic.Pointer[pendingAppend] // the latest one
 }
 
 func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
@@ -106,17 +109,59 @@ func (l *raftLog) mustDo(op, advice string, f func() error) error {
 // StoreLog implements raft.LogStore.
 func (l *raftLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs implements raft.LogStore.
+// StoreLogs implements raft.LogStore. A leader writes its own commands in the background, so that the
+// followers sync at the same time (Raft thesis, section 10.2.1). Raft counts the leader's copy
+// immediately, but cannot commit without a follower, and guardedTransport.AppendEntries withholds each
+// follower's response until that copy is durable. A change of members is never written in the
+// background, because it can make the leader a quorum alone.
 func (l *raftLog) StoreLogs(logs []*raft.Log) error {
+	l.awaitDurable(anyIndex)
+	inBackground := l.needsFollower != nil
+	for _, e := range logs {
+		isOwn := e.Extensions == nil // another leader's entry has its checksum
+		if isOwn {
+			e.Extensions = entryChecksum(e)
+		}
+		if !isOwn || e.Type != raft.LogCommand {
+			inBackground = false
+		}
+	}
+	if !inBackground || !l.needsFollower() {
+		return l.appendNow(logs)
+	}
+
+	p := &pendingAppend{first: logs[0].Index, durable: make(chan struct{})}
+	l.pending.Store(p)
+	go func() {
+		if l.appendNow(logs) == nil { // otherwise the node is exiting
+			close(p.durable)
+		}
+	}()
+	return nil
+}
+
+// A pendingAppend is an append in the background. There is at most one at a time.
+type pendingAppend struct {
+	first   uint64
+	durable chan struct{} // closed once the entries are on disk
+}
+
+// awaitDurable waits until every entry up to index that StoreLogs has accepted is on disk.
+func (l *raftLog) awaitDurable(index uint64) {
+	if p := l.pending.Load(); p != nil && p.first <= index {
+		<-p.durable
+	}
+}
+
+// appendNow returns once the entries are on disk.
+func (l *raftLog) appendNow(logs []*raft.Log) error {
 	return l.mustDo("append to", adviceCheckDisk, func() error {
 		start := time.Now()
 		if err := l.discardSuperseded(logs[0].Index); err != nil {
 			return err
 		}
 		for _, e := range logs {
-			if e.Extensions == nil {
-				e.Extensions = entryChecksum(e)
-			} else if !bytes.Equal(e.Extensions, entryChecksum(e)) {
+			if !bytes.Equal(e.Extensions, entryChecksum(e)) {
 				return fmt.Errorf("entry %d: %w", e.Index, errCorrupt)
 			}
 			l.appendedBytes.Add(int64(len(e.Data)))
@@ -165,6 +210,7 @@ func (c cachedLog) GetLog(index uint64, e *raft.Log) error {
 
 // GetLog implements raft.LogStore.
 func (l *raftLog) GetLog(index uint64, e *raft.Log) error {
+	l.awaitDurable(index)
 	return l.mustDo("read", adviceRejoin, func() error {
 		err := l.readEntry(index, e)
 		if err == raft.ErrLogNotFound && l.hasGapAt(index) {
@@ -219,6 +265,7 @@ func (l *raftLog) FirstIndex() (index uint64, err error) {
 
 // LastIndex implements raft.LogStore.
 func (l *raftLog) LastIndex() (index uint64, err error) {
+	l.awaitDurable(anyIndex) // also on behalf of DeleteRange
 	err = l.mustDo("read", adviceRejoin, func() (err error) { index, err = l.db.LastIndex(); return err })
 	return index, err
 }
@@ -264,6 +311,7 @@ func (l *raftLog) setWithChecksum(k, v []byte) error {
 	if !slices.Contains(stableKeys, string(k)) {
 		return fmt.Errorf("stableKeys lacks %s, so a rewrite would lose it", k)
 	}
+	l.awaitDurable(anyIndex) // in a new term, this node may acknowledge its entries as a follower
 	value := slices.Concat(v, valueChecksum(k, v))
 	return l.mustDo("write term or vote to", adviceCheckDisk, func() error { return l.db.Set(k, value) })
 }

@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -510,5 +511,38 @@ func TestLostLogInCluster(t *testing.T) {
 	c.converge()
 	if got := lost.get(t, "app", "k").Value; got != "after" {
 		t.Errorf("got %q, want after", got)
+	}
+}
+
+// TestBackgroundAppend checks which entries are written in the background, and what waits for them.
+func TestBackgroundAppend(t *testing.T) {
+	t.Parallel()
+	l := newNodeWithFiles(t, 1).logs
+	l.applied = func() *appliedState { return new(appliedState) }
+	l.needsFollower = func() bool { return true }
+	received := &raft.Log{Index: 2, Term: 1}
+	received.Extensions = entryChecksum(received)
+	l.StoreLog(received)
+	l.StoreLogs([]*raft.Log{{Index: 3, Term: 1}, {Index: 4, Term: 1, Type: raft.LogConfiguration}})
+	if p := l.pending.Load(); p != nil {
+		t.Fatalf("entry %d was written in the background", p.first)
+	}
+
+	for name, use := range map[string]func(){
+		"append":   func() { l.StoreLog(&raft.Log{Index: 5, Term: 1, Type: raft.LogConfiguration}) },
+		"read":     func() { l.GetLog(5, new(raft.Log)) },
+		"truncate": func() { l.DeleteRange(5, 5) },
+		"new term": func() { l.SetUint64([]byte("CurrentTerm"), 2) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := &pendingAppend{first: 5, durable: make(chan struct{})}
+			l.pending.Store(p)
+			start := time.Now()
+			time.AfterFunc(time.Second, func() { close(p.durable) })
+			use()
+			if time.Since(start) < time.Second {
+				t.Errorf("%s did not wait", name)
+			}
+		})
 	}
 }

@@ -310,36 +310,103 @@ func TestCleanShutdownLogsNoErrors(t *testing.T) {
 	}
 }
 
-// TestFailedTaskStopsNode checks that the error of a background task stops the node.
-func TestFailedTaskStopsNode(t *testing.T) {
-	t.Parallel()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+// startInProcess starts a cluster in this process, and returns its nodes with the leader first.
+func startInProcess(t *testing.T, size int, halt func(error)) (nodes []*raftNode) {
+	t.Helper()
+	var listeners []net.Listener
+	var members []nodeConfig
+	for i := range size {
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		listeners = append(listeners, ln)
+		port := ln.Addr().(*net.TCPAddr).Port
+		members = append(members, nodeConfig{Id: fmt.Sprint("node", i+1), Address: "127.0.0.1", ApiPort: 1, RaftPort: port})
 	}
-	port := ln.Addr().(*net.TCPAddr).Port
-	cfg := defaultConfig()
-	cfg.Cluster.NodeId = "node1"
-	cfg.Cluster.Nodes = []nodeConfig{{Id: "node1", Address: "127.0.0.1", RaftPort: port}}
-	st := newTestStore(t, t.TempDir()).st
 	log := slog.New(slog.DiscardHandler)
-	halted := make(chan error, 16)
-	files, err := openRaftFiles(newDisk(st.dir, 1, log, func(err error) { halted <- err }), log)
-	if err != nil {
-		t.Fatal(err)
+	for i, ln := range listeners {
+		cfg := defaultConfig()
+		cfg.Cluster.NodeId = members[i].Id
+		cfg.Cluster.Nodes = members
+		cfg.Cluster.LowerElectionTimeout = 2 * electionTimeout
+		st := newTestStore(t, t.TempDir()).st
+		files, err := openRaftFiles(newDisk(st.dir, 1, log, halt), log)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n, err := startNode(cfg, st, files, ln, nil, nil, log)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { n.Close() })
+		nodes = append(nodes, n)
 	}
-	n, err := startNode(cfg, st, files, ln, nil, nil, log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer n.Close()
 	eventually(t, waitTimeout, func() error {
-		if !n.isLeader() {
-			return errors.New("not the leader yet")
+		i := slices.IndexFunc(nodes, (*raftNode).isLeader)
+		if i < 0 {
+			return errors.New("no leader yet")
+		}
+		nodes[0], nodes[i] = nodes[i], nodes[0]
+		if slices.ContainsFunc(nodes[0].members.all(), func(m member) bool { return m.idOnly || !m.voter }) {
+			return errors.New("the membership is still changing")
 		}
 		return nil
 	})
+	return nodes
+}
 
+// TestWriteWaitsForLeaderSync holds the leader's append. The followers store the write meanwhile, but
+// it is neither acknowledged nor visible on any node.
+func TestWriteWaitsForLeaderSync(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	for _, size := range []int{1, 3} {
+		nodes := startInProcess(t, size, func(error) {}) // on a slow machine, the watchdog may fire
+		leader := nodes[0]
+		write := func(value string) error {
+			_, err := leader.propose(setCommand("app", "k", value), time.Now().Add(2*waitTimeout))
+			return err
+		}
+		if err := write("before"); err != nil {
+			t.Fatal(err)
+		}
+		before := leader.store.applied()
+		for _, n := range nodes {
+			n.store.waitForRevision(t.Context(), before.Revision)
+		}
+
+		leader.logs.mu.Lock()
+		release := sync.OnceFunc(leader.logs.mu.Unlock)
+		defer release()
+		outcome := make(chan error, 1)
+		go func() { outcome <- write("held") }()
+		for _, n := range nodes[1:] {
+			eventually(t, waitTimeout, func() error { return n.logs.GetLog(before.index+1, new(raft.Log)) })
+		}
+		select {
+		case err := <-outcome:
+			t.Fatalf("%d nodes: the write returned %v before the leader had stored it", size, err)
+		case <-time.After(25 * commitTimeout):
+		}
+		for _, n := range nodes {
+			if n.raft.Load().CommitIndex() > before.index || n.store.applied().Revision > before.Revision {
+				t.Errorf("%d nodes: %s has committed the write", size, n.id)
+			}
+		}
+
+		release()
+		if err := <-outcome; err != nil {
+			t.Errorf("%d nodes: %v", size, err)
+		}
+	}
+}
+
+// TestFailedTaskStopsNode checks that the error of a background task stops the node.
+func TestFailedTaskStopsNode(t *testing.T) {
+	t.Parallel()
+	halted := make(chan error, 16)
+	n := startInProcess(t, 1, func(err error) { halted <- err })[0]
 	n.network.Close() // fails the task that serves peer requests
 	select {
 	case err := <-halted:

@@ -16,6 +16,8 @@
 //     Needed until RPCs carry a cluster ID.
 //   - historyGuard.check: two clusters with the same node IDs merge their logs. Needed until RPCs
 //     carry a cluster ID.
+//   - guardedTransport.AppendEntries (awaitDurable) and AppendEntriesPipeline: Raft commits an entry
+//     whose copy on the leader is not on disk. Needed while raftLog.StoreLogs writes in the background.
 //   - raftLog.Set: a node that crashes while voting can vote twice in one term. Needed until issue
 //     661 is fixed.
 //   - raftLog.DeleteRange: a node discards applied entries that other nodes lost. Always needed.
@@ -31,8 +33,10 @@
 //
 // Liveness workarounds, without which the cluster stalls temporarily or forever:
 //
-//   - openTransport (MaxRPCsInFlight): after rejecting one append, a follower receives no entries
-//     until the leader changes. Needed until issue 612 is fixed.
+//   - guardedTransport.AppendEntriesPipeline: after rejecting one append, a follower receives no
+//     entries until the leader changes (issue 612). Also needed for safety.
+//   - guardedTransport.deliverCommitFirst: a follower applies a commit only after it has synced the
+//     next entries. Needed until Raft reads the commit index first.
 //   - guardedTransport.check (disk space): a full disk stops the node, or Raft treats unwritten
 //     entries as stored. Needed until Raft survives a failed append.
 //   - disk.trackOp: a leader with a hung disk stays leader and commits nothing. Needed until issues
@@ -90,12 +94,9 @@ const maxPooledConns = 4
 // openTransport returns a Raft transport that uses the node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
-		Stream: raftStream{n.network.listen(n.network.raftConns), n.histories.check},
-		Logger: log,
-		// With pipelining, a rejected append can stop replication while heartbeats look healthy.
-		// Benchmarks showed no gain from it.
-		MaxRPCsInFlight: 1,
-		MaxPool:         maxPooledConns,
+		Stream:  raftStream{n.network.listen(n.network.raftConns), n.histories.check},
+		Logger:  log,
+		MaxPool: maxPooledConns,
 		// Long enough for a batch of large values on a slow network. Elections do not wait for it.
 		Timeout: 10 * time.Second,
 	}
@@ -110,6 +111,7 @@ func newGuardedTransport(inner *raft.NetworkTransport, n *raftNode) *guardedTran
 				rejectRPC(rpc, err)
 				continue
 			}
+			t.deliverCommitFirst(rpc)
 			t.deliver(rpc)
 		}
 	}()
@@ -118,6 +120,21 @@ func newGuardedTransport(inner *raft.NetworkTransport, n *raftNode) *guardedTran
 
 // Consumer implements raft.Transport.
 func (t *guardedTransport) Consumer() <-chan raft.RPC { return t.rpcs }
+
+// deliverCommitFirst lets a follower apply committed entries while it syncs new ones, instead of
+// afterwards. It delivers the request without its entries, as the leader could have sent it.
+func (t *guardedTransport) deliverCommitFirst(rpc raft.RPC) {
+	req, ok := rpc.Command.(*raft.AppendEntriesRequest)
+	if !ok || len(req.Entries) == 0 {
+		return
+	}
+	notice := *req
+	notice.Entries = nil
+	notice.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry)
+	if notice.LeaderCommitIndex > t.node.store.applied().index {
+		t.deliver(raft.RPC{Command: &notice, RespChan: make(chan raft.RPCResponse, 1)})
+	}
+}
 
 // deliver passes an RPC to Raft and tracks whether a snapshot is being received.
 func (t *guardedTransport) deliver(rpc raft.RPC) {
@@ -271,8 +288,12 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
+		isReplicated := err == nil && resp.Success && len(args.Entries) > 0
+		if isReplicated { // Raft may commit as soon as it has the response
+			t.node.logs.awaitDurable(args.Entries[len(args.Entries)-1].Index)
+		}
 		// A queued command will carry the commit index.
-		if err == nil && resp.Success && len(args.Entries) > 0 && len(t.node.queue) == 0 {
+		if isReplicated && len(t.node.queue) == 0 {
 			notice := newCommitNotice(args) // before returning, because Raft reuses args
 			go func() {
 				// After this timeout, Raft sends the commit index itself.
@@ -286,6 +307,12 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 			return err
 		}
 	}
+}
+
+// AppendEntriesPipeline implements raft.Transport. It turns pipelining off, which would bypass
+// AppendEntries and its wait for the leader's disk. Benchmarks showed no gain from it.
+func (*guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
 // commitTimeout is Raft's CommitTimeout: after one to two times this period without new entries, the

@@ -451,3 +451,34 @@ func TestLostLogPromisesNothing(t *testing.T) {
 		}
 	}
 }
+
+// TestNoPipelining checks that Raft cannot bypass the wait for the leader's disk.
+func TestNoPipelining(t *testing.T) {
+	t.Parallel()
+	trans := newGuardedTransport(newTCPTransport(t), nil)
+	if _, err := trans.AppendEntriesPipeline("a", newTCPTransport(t).LocalAddr()); err != raft.ErrPipelineReplicationNotSupported {
+		t.Errorf("got %v, want no pipeline", err)
+	}
+}
+
+// TestCommitBeforeSync checks that a follower learns of a commit while its disk holds the next entry,
+// and that this does not extend to an entry that the request replaces.
+func TestCommitBeforeSync(t *testing.T) {
+	t.Parallel()
+	f := startScriptedFollower(t, newTestStore(t, t.TempDir()))
+	f.send(1, 0, 0, 0)
+	f.send(1, 1, 1, 0)
+	f.send(2, 9, 2, 0) // refused, but it stores the term
+
+	var request sync.WaitGroup
+	defer request.Wait()
+	f.logs.mu.Lock()
+	defer f.logs.mu.Unlock()
+	request.Go(func() { f.send(2, 1, 1, 2) })
+	eventually(t, waitTimeout, func() error {
+		if got := f.raft.Load().CommitIndex(); got != 1 {
+			return fmt.Errorf("got the commit index %d, want 1", got)
+		}
+		return nil
+	})
+}
