@@ -8,10 +8,13 @@
 //
 // Usage:
 //
-//	go run . [-run REGEXP] [-turns N] [-short] [BINARY...]
+//	go run . [-run REGEXP | -sync DELAY,...] [-turns N] [-short] [BINARY...]
 //
 // Without arguments it builds Confman from this checkout. Several binaries are all measured in the
 // same run, which shows the effect of a change.
+//
+// With -sync it measures latency on slow disks instead, and a ratio above 1 is slower than etcd.
+// Each delay adds to the real disk's time, so set TMPDIR to a tmpfs to measure the delay alone.
 package main
 
 import (
@@ -39,6 +42,7 @@ const valueSize = 256 // bytes
 
 var (
 	filter = flag.String("run", "", "measure only the workloads that match this `regexp`, such as Writes/64")
+	syncs  = flag.String("sync", "", "measure latency with each of these `delays` per disk sync, such as 2ms,10ms")
 	turns  = flag.Int("turns", 9, "turns per system and workload")
 	short  = flag.Bool("short", false, "only check that the program works")
 
@@ -85,6 +89,13 @@ func run(binaries []string) error {
 	if err != nil {
 		return err
 	}
+	delays, err := parseDelays(*syncs)
+	if err != nil {
+		return err
+	}
+	if len(delays) > 0 && *filter != "" {
+		return errors.New("-run and -sync cannot be combined")
+	}
 	dir, err := os.MkdirTemp("", "confman-compare")
 	if err != nil {
 		return err
@@ -97,6 +108,12 @@ func run(binaries []string) error {
 		}
 	}
 
+	var disk slowDisk
+	if len(delays) > 0 {
+		if err := disk.trapSyncs(); err != nil {
+			return err
+		}
+	}
 	etcd := &cluster{name: "etcd", dir: filepath.Join(dir, "etcd")}
 	defer etcd.stop()
 	if err := etcd.startEtcd(); err != nil {
@@ -118,13 +135,16 @@ func run(binaries []string) error {
 	}
 
 	fmt.Printf("etcd %s, %s, %d cores, %d keys\n\n", version.Version, runtime.Version(), runtime.NumCPU(), keyCount)
+	if len(delays) > 0 {
+		return disk.compare(clusters, delays)
+	}
 	fmt.Println("| Workload | Clients | System | Requests/s | Ratio | p50 (ms) | p99 (ms) | Server CPU (µs/request) |")
 	fmt.Println("|---|--:|---|--:|--:|--:|--:|--:|")
 	for _, w := range workloads {
 		if !selected.MatchString(fmt.Sprintf("%s/%d", w.op, w.clients)) {
 			continue
 		}
-		results, err := w.compare(clusters)
+		results, err := takeTurns(clusters, w.op, w.runTurn)
 		if err != nil {
 			return err
 		}
@@ -165,16 +185,16 @@ func (r *result) quantile(q float64) float64 {
 	return r.latencies[int(q*float64(len(r.latencies)-1))].Seconds() * 1000
 }
 
-// compare runs the workload on each cluster.
-func (w workload) compare(clusters []*cluster) ([]result, error) {
-	results := make([]result, len(clusters))
+// takeTurns runs the clusters' turns in random order, and returns one result for each cluster.
+func takeTurns[R any](clusters []*cluster, op operation, runTurn func(*cluster, *R) error) ([]R, error) {
+	results := make([]R, len(clusters))
 	for turn := range 1 + *turns {
 		if turn == 1 {
 			clear(results) // the first turn is a warm-up
 		}
 		for _, i := range rand.Perm(len(clusters)) {
-			if err := w.runTurn(clusters[i], &results[i]); err != nil {
-				return nil, fmt.Errorf("%s: %s: %w", clusters[i].name, w.op, err)
+			if err := runTurn(clusters[i], &results[i]); err != nil {
+				return nil, fmt.Errorf("%s: %s: %w", clusters[i].name, op, err)
 			}
 		}
 	}
