@@ -379,10 +379,11 @@ func TestWriteWaitsForLeaderSync(t *testing.T) {
 		leader.logs.mu.Lock()
 		release := sync.OnceFunc(leader.logs.mu.Unlock)
 		defer release()
+		stored, _ := leader.logs.db.LastIndex() // a node that joins can add a no-op at any time
 		outcome := make(chan error, 1)
 		go func() { outcome <- write("held") }()
 		for _, n := range nodes[1:] {
-			eventually(t, waitTimeout, func() error { return n.logs.GetLog(before.index+1, new(raft.Log)) })
+			eventually(t, waitTimeout, func() error { return n.logs.GetLog(stored+1, new(raft.Log)) })
 		}
 		select {
 		case err := <-outcome:
@@ -390,7 +391,7 @@ func TestWriteWaitsForLeaderSync(t *testing.T) {
 		case <-time.After(25 * commitTimeout):
 		}
 		for _, n := range nodes {
-			if n.raft.Load().CommitIndex() > before.index || n.store.applied().Revision > before.Revision {
+			if n.raft.Load().CommitIndex() > stored || n.store.applied().Revision > before.Revision {
 				t.Errorf("%d nodes: %s has committed the write", size, n.id)
 			}
 		}

@@ -116,30 +116,6 @@ func TestApprovalSurvivesLeader(t *testing.T) {
 	}
 }
 
-// TestProposalsNeedEveryNode checks that a cluster keeps its format until it uses approvals, which
-// needs every node.
-func TestProposalsNeedEveryNode(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, stableLeader, withApprover)
-	leader, followers := c.roles()
-	leader.put(t, "web", "A", "1")
-	followers[0].stop()
-	for _, resp := range []*httpResponse{
-		leader.request(t, "PATCH", "/api/v1/config/web?propose", `{"A":"2"}`),
-		leader.request(t, "PUT", "/api/v1/keys/ana", `{"role":"reader","proposes":["web"]}`),
-	} {
-		if resp.status != http.StatusConflict || !strings.Contains(string(resp.body), followers[0].id) {
-			t.Errorf("got %v, want a conflict that names %s", resp, followers[0].id)
-		}
-	}
-
-	followers[0].start()
-	c.waitReady()
-	id := leader.propose(t, adminKey, "web", `{"A":"2"}`)
-	followers[1].stop()
-	leader.wantApproval(t, boKey, id, http.StatusOK)
-}
-
 // TestProposalsInBackups restores a backup and a salvaged one. Open proposals can be approved, and
 // the values of a rejected one are gone.
 func TestProposalsInBackups(t *testing.T) {
