@@ -201,7 +201,7 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 
 	conf.CommitTimeout = commitTimeout
 	conf.MaxAppendEntries = 64 // see also maxAppendBytes
-	conf.TrailingLogs = 1024   // see also trailingBytes
+	conf.TrailingLogs = maxTrailingEntries
 
 	// Skip the restore if the store already contains the latest snapshot.
 	snapshot, err := n.snapshots.newest()

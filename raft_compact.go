@@ -46,8 +46,13 @@ const (
 	maxRewriteBytes = 64 << 20
 	rewriteTimeout  = 2 * time.Second
 
-	// compactRetryDelay is the pause after a step has failed.
-	compactRetryDelay = time.Minute
+	// trailingEntries takes the place of trailingBytes if the entries are small. maxTrailingEntries is
+	// Raft's own limit, which also applies to what the leader keeps for a member that is behind.
+	trailingEntries    = 1024
+	maxTrailingEntries = 64 * trailingEntries
+
+	// minUrgentBytes is worth a snapshot or a rewrite while the log blocks writes.
+	minUrgentBytes = 2 << 20
 
 	// memberGrace is how long a member counts as reachable after its last status. A link that is busy
 	// with a snapshot can drop a poll.
@@ -68,7 +73,15 @@ type compactor struct {
 // compactLoop runs until the node stops, or loses its log.
 func (n *raftNode) compactLoop() error {
 	c := newCompactor(n)
-	steps := []func() error{c.snapshot, c.deleteOldSnapshots, c.trim, n.logs.shrink}
+	steps := []struct {
+		run        func() error
+		retryDelay time.Duration
+	}{
+		{c.snapshot, 10 * time.Second},
+		{c.deleteOldSnapshots, time.Minute},
+		{c.trim, time.Minute},
+		{c.shrink, time.Minute},
+	}
 	retryAt := make([]time.Time, len(steps))
 	for sleepContext(n.ctx, time.Second) {
 		for i, step := range steps {
@@ -78,9 +91,9 @@ func (n *raftNode) compactLoop() error {
 			if time.Now().Before(retryAt[i]) {
 				continue
 			}
-			if err := step(); err != nil {
+			if err := step.run(); err != nil {
 				n.log.Warn("cannot reclaim disk space", "error", err)
-				retryAt[i] = time.Now().Add(compactRetryDelay)
+				retryAt[i] = time.Now().Add(step.retryDelay)
 			}
 		}
 	}
@@ -98,15 +111,30 @@ func (c *compactor) isSpaceLow() bool {
 	return d.free.Load() < d.requiredFree()+snapshotBytes
 }
 
-// snapshot takes a snapshot if one is due. When space is low, that is as soon as it saves any.
+// logBlocksWrites reports whether the node refuses writes for lack of the space that raft.db takes.
+func (c *compactor) logBlocksWrites() bool {
+	d := c.node.disk
+	return !d.hasSpace(true) && d.free.Load()+d.raftSize.Load() >= d.requiredFree()
+}
+
+// snapshotThreshold returns the growth of the log at which a snapshot is due.
+func (c *compactor) snapshotThreshold() uint64 {
+	switch {
+	case c.isOversized:
+		return 0
+	case c.logBlocksWrites(): // it will grow no further
+		return minUrgentBytes
+	case c.isSpaceLow(): // as soon as the snapshot saves space
+		return min(snapshotBytes, max(minReclaimedBytes, c.node.disk.stateSize.Load()))
+	}
+	return snapshotBytes
+}
+
+// snapshot takes a snapshot if one is due.
 func (c *compactor) snapshot() error {
 	n := c.node
 	growth := n.logs.appendedBytes.Load()
-	threshold := snapshotBytes
-	if c.isSpaceLow() {
-		threshold = min(threshold, max(minReclaimedBytes, n.disk.stateSize.Load()))
-	}
-	if uint64(growth) < threshold && !c.isOversized {
+	if uint64(growth) < c.snapshotThreshold() {
 		return nil
 	}
 
@@ -195,13 +223,14 @@ func (c *compactor) slowestMember() uint64 {
 const anyIndex = ^uint64(0)
 
 // trim deletes the entries up to index, which a durable snapshot must cover, except for the last
-// trailingBytes of them and their predecessor. Only the goroutine that rewrites may call it.
+// trailingBytes or trailingEntries and their predecessor. Only the goroutine that rewrites may call it.
 func (l *raftLog) trim(index uint64) error {
 	last, err := l.LastIndex()
 	if err != nil {
 		return err
 	}
-	first := min(index, last) // the first entry to keep
+	index = min(index, last)
+	first := index // the first entry to keep
 	var e raft.Log
 	for kept := 0; ; first-- {
 		// Damage here may never matter, so it must not stop the node. Nor may it become the first entry.
@@ -212,23 +241,29 @@ func (l *raftLog) trim(index uint64) error {
 		if err != nil {
 			return err
 		}
-		if kept >= trailingBytes {
+		if kept >= trailingBytes || index-first == trailingEntries {
 			break
 		}
 		kept += len(e.Data)
 	}
+	l.disk.log.Info("compacting logs", "to", first-1)
 	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(0, first-1) })
 }
 
 // shrink rewrites raft.db if much of it is free, and the rest is small.
-func (l *raftLog) shrink() error {
+func (c *compactor) shrink() error {
 	if isWindows { // it cannot replace an open file
 		return nil
 	}
+	minFree := minReclaimedBytes
+	if c.logBlocksWrites() {
+		minFree = minUrgentBytes
+	}
+	l := c.node.logs
 	size := totalFileSize(l.path)
 	free := min(uint64(l.db.Stats().FreeAlloc), size)
 	used := size - free
-	if free < minReclaimedBytes || used > maxRewriteBytes {
+	if free < minFree || used > maxRewriteBytes {
 		return nil
 	}
 	l.disk.refreshUsage()

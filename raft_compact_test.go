@@ -92,7 +92,7 @@ func TestShrinkLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.disk.reserved.Store(1 << 60)
-	if l.shrink() == nil {
+	if newCompactor(n).shrink() == nil {
 		t.Error("the copy used space that another one has reserved")
 	}
 
@@ -127,9 +127,10 @@ func TestShrinkLog(t *testing.T) {
 func TestLargeLogIsNotRewritten(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
-	l := newNodeWithFiles(t, 90).logs
+	n := newNodeWithFiles(t, 90)
+	l := n.logs
 	before := l.identity
-	if err := errors.Join(l.trim(30), l.shrink()); err != nil || isReplaced(l.path, before) {
+	if err := errors.Join(l.trim(30), newCompactor(n).shrink()); err != nil || isReplaced(l.path, before) {
 		t.Errorf("got %v or a new file, want neither", err)
 	}
 }
@@ -210,6 +211,24 @@ func TestTrimWaitsForMembers(t *testing.T) {
 	})
 	n.disk.free.Store(n.disk.requiredFree())
 	wantFirst(8, map[string]nodeStatus{})
+}
+
+// TestTrimSmallEntries checks that trim limits their number, and that Raft leaves that to it.
+func TestTrimSmallEntries(t *testing.T) {
+	t.Parallel()
+	const last = 3 * trailingEntries
+	n := newNodeWithFiles(t, 1)
+	var logs []*raft.Log
+	for index := uint64(2); index <= last; index++ {
+		logs = append(logs, &raft.Log{Index: index, Term: 1})
+	}
+	if err := errors.Join(n.logs.StoreLogs(logs), n.logs.trim(last)); err != nil {
+		t.Fatal(err)
+	}
+	wantLogRange(t, n.logs, last-trailingEntries, last)
+	if conf, _ := n.raftConfig(); conf.TrailingLogs < conf.SnapshotThreshold {
+		t.Errorf("Raft keeps only %d entries, too few for a member that has just received a snapshot", conf.TrailingLogs)
+	}
 }
 
 // TestOlderSnapshot checks that only a sole voter with enough space keeps it.

@@ -756,19 +756,27 @@ func TestReclaimSpace(t *testing.T) {
 }
 
 // TestLogDoesNotFillVolume writes an unchanged value, which adds only to the log, until that amounts to
-// several times the room that the volume has for it. A burst may be refused for a moment.
+// twice the room that the volume has for it. A burst may be refused for a moment.
 func TestLogDoesNotFillVolume(t *testing.T) {
 	t.Parallel()
-	body := fmt.Sprintf(`{"value":"%s"}`, strings.Repeat("x", 500_000))
-	for _, test := range []struct{ minFree, writes int }{{256, 500}, {320, 200}} { // room for more and less than snapshotBytes
-		c, _ := newVolumeCluster(t, 1, 400, withConfig("Storage", "MinFreeMiB", test.minFree))
-		c.expectedErrors = []string{"disk nearly full"}
-		c.start()
-		n := c.nodes[0]
-		n.request(t, "PUT", keyPath("job", "blob"), body)
-		for range test.writes {
-			n.retryUntilStatus(t, "PUT", keyPath("job", "blob"), body, http.StatusOK, http.StatusInsufficientStorage)
-		}
-		c.checkAndStop()
+	value := strings.Repeat("x", 500_000)
+	for _, room := range []int64{75, 16} { // MiB; the second is below every usual threshold
+		t.Run(fmt.Sprint(room), func(t *testing.T) {
+			c, vols := newVolumeCluster(t, 1, 400, withConfig("Storage", "MinFreeMiB", 256))
+			c.expectedErrors = []string{"disk nearly full"}
+			n := c.nodes[0]
+			vols[n].fill((256 + room) << 20)
+			c.start()
+			n.put(t, "job", "blob", value)
+			for range 4 * room {
+				n.retryUntilStatus(t, "PUT", keyPath("job", "blob"), `{"value":"`+value+`"}`, http.StatusOK, http.StatusInsufficientStorage)
+			}
+			eventually(t, waitTimeout, func() error {
+				if free, err := freeBytes(n.data); free < 256<<20 {
+					return fmt.Errorf("%d bytes are free (%v), so writes are refused", free, err)
+				}
+				return nil
+			})
+		})
 	}
 }
