@@ -584,9 +584,14 @@ func (n *raftNode) stepDownIfDiskFull(statuses map[string]nodeStatus) {
 // watchLogFile notices the loss of raft.db. A leader then steps down as soon as the others can elect a
 // successor without its vote. Until then it stays, so that reads continue.
 func (n *raftNode) watchLogFile() error {
-	for sleepContext(n.ctx, watchdogInterval) {
-		mustLeave := n.logs.checkFile() != nil && n.isLeaderInTerm(n.term())
-		if mustLeave && n.othersAreQuorum() {
+	for n.logs.checkFile() == nil {
+		if !sleepContext(n.ctx, watchdogInterval) {
+			return nil
+		}
+	}
+	// The same command may have deleted the others' logs, so give them time to notice.
+	for sleepContext(n.ctx, 2*watchdogInterval) {
+		if n.isLeaderInTerm(n.term()) && n.othersAreQuorum() {
 			n.stepDown() // logs any error
 		}
 	}

@@ -180,10 +180,7 @@ func (ms *membership) describeShortage() string {
 	}
 	var nodes []string
 	for id, status := range ms.lastStatuses() {
-		switch {
-		case status.LogLost:
-			nodes = append(nodes, id+", whose raft.db was deleted or replaced")
-		case status.Full:
+		if status.Full {
 			nodes = append(nodes, fmt.Sprintf(format, id, cmp.Or(status.Largest, "unknown")))
 		}
 	}

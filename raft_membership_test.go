@@ -354,6 +354,11 @@ func TestDiskFullNamesLargestFile(t *testing.T) {
 		s.node.members.peerStatuses.Store(&map[string]nodeStatus{"a": status})
 		mustContain(t, fmt.Sprint(s.checkDiskSpace(write)), name)
 	}
+
+	s.node.members.peerStatuses.Store(&map[string]nodeStatus{"a": {Stuck: true, LogLost: true}})
+	if err := s.checkDiskSpace(write); !errors.Is(err, errUnavailable) {
+		t.Errorf("a follower without its log: got %v, want no claim of a full disk", err)
+	}
 }
 
 // TestStatusOfOlderServer checks the assessment of rows that have no problems field.

@@ -85,7 +85,8 @@ func newDisk(dir string, minFree uint64, log *slog.Logger, halt func(error)) *di
 
 // errLogLost is why a node refuses entries, snapshots and votes: a restart would forget them. The node
 // does not exit, because its open files may be the last copy of the data.
-var errLogLost = errors.New(`raft.db was deleted or replaced; run "confman backup -stale FILE" against this node before you restart it`)
+var errLogLost = errors.New(`raft.db was deleted or replaced, so a restart loses this node's data; ` +
+	`run "confman backup -stale FILE" against it, then see docs/reference/monitoring.md#deleted-data-directory`)
 
 // checkLogKept returns errLogLost once raftLog.checkFile has.
 func (d *disk) checkLogKept() error {
