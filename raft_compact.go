@@ -246,8 +246,11 @@ func (l *raftLog) trim(index uint64) error {
 		}
 		kept += len(e.Data)
 	}
-	l.disk.log.Info("compacting logs", "to", first-1)
-	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(0, first-1) })
+	err = l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(0, first-1) })
+	if err == nil {
+		l.disk.log.Info("Raft log trimmed", "first", first)
+	}
+	return err
 }
 
 // shrink rewrites raft.db if much of it is free, and the rest is small.

@@ -348,12 +348,12 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	c, host, remote := startWithRemoteNode(t)
 	leader := localLeader(t, c, remote)
 	remote.stop()
-	// Write more entries than TrailingLogs, and enough bytes to trigger a snapshot.
+	// Write more entries than trailingEntries, and enough bytes to trigger a snapshot.
 	for i := range 1200 {
 		leader.put(t, "many", fmt.Sprint("k", i), strings.Repeat("x", 60_000))
 	}
 	eventually(t, waitTimeout, func() error {
-		if !strings.Contains(leader.logOutput(), "compacting logs") {
+		if !strings.Contains(leader.logOutput(), "Raft log trimmed") {
 			return errors.New("the leader has not compacted its log yet")
 		}
 		return nil
@@ -860,7 +860,7 @@ func TestHistoryOnAllNodes(t *testing.T) {
 	leader.put(t, "a", "first", "1")
 	leader.put(t, "b", "first", "1")
 	var states []pastState
-	for range rounds(1100, 2000) { // more than TrailingLogs
+	for range rounds(1100, 2000) { // more than trailingEntries
 		patch := map[string]any{}
 		for range 10 {
 			patch[trickyKeys[r.IntN(len(trickyKeys))]] = []any{nil, nil, "1", "it's", 1, 2.50, true, []int{1}}[r.IntN(8)]
@@ -921,8 +921,8 @@ func TestHistoryOnAllNodes(t *testing.T) {
 	}
 	newLeader := c.leader()
 	eventually(t, waitTimeout, func() error {
-		if !strings.Contains(newLeader.logOutput(), "snapshot written") {
-			return fmt.Errorf("%s has written no snapshot", newLeader.id)
+		if !strings.Contains(newLeader.logOutput(), "Raft log trimmed") {
+			return fmt.Errorf("%s has not trimmed its log", newLeader.id)
 		}
 		return nil
 	})
