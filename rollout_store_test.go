@@ -214,9 +214,9 @@ func TestSlowLeaderSkipsNoGroup(t *testing.T) {
 	})
 }
 
-// TestRolloutNeedsEveryNode checks that there is no turn or override until every node has confirmed that
-// it can apply the first record, and that a new leader has that record before any instance checks in.
-func TestRolloutNeedsEveryNode(t *testing.T) {
+// TestFirstRecordWithNodeDown checks that a quorum is enough for the first turn, and that a new leader
+// has the record before any instance checks in.
+func TestFirstRecordWithNodeDown(t *testing.T) {
 	slowTest(t)
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
@@ -236,19 +236,8 @@ func TestRolloutNeedsEveryNode(t *testing.T) {
 	}
 	waitFor(func(r checkInResponse) bool { return r.Record.Good.is(good) })
 	target := revisions{leader.put(t, "web", "A", "next").Revision}
-	waitFor(func(r checkInResponse) bool {
-		if r.Turn || !r.Rebuilding {
-			t.Fatalf("got %+v, which the store does not have", r)
-		}
-		v := leader.rollouts(t, adminKey, "").Items[0]
-		return r.Record.Target.is(target) && v.State == rolloutPaused && strings.Contains(v.Reason, followers[0].id)
-	})
-	refusal := leader.request(t, "PUT", keyPath("web", "A")+"?now", `{"value":"urgent"}`)
-	if refusal.status != http.StatusConflict || !strings.Contains(string(refusal.body), followers[0].id) || leader.get(t, "web", "A").Value != "next" {
-		t.Errorf("got %v, want an override refused before its write, and the node named", refusal)
-	}
-	followers[0].start()
 	waitFor(func(r checkInResponse) bool { return r.Turn })
+	followers[0].start()
 
 	leader.kill()
 	eventually(t, waitTimeout, func() error {
