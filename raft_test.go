@@ -361,6 +361,9 @@ func startInProcess(t *testing.T, size int, halt func(error)) (nodes []*raftNode
 func TestWriteWaitsForLeaderSync(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
+	if raceEnabled {
+		t.Skip("Raft has a benign race that withoutKnownRace can filter only from another process")
+	}
 	for _, size := range []int{1, 3} {
 		nodes := startInProcess(t, size, func(error) {}) // on a slow machine, the watchdog may fire
 		leader := nodes[0]
