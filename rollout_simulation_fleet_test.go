@@ -4,6 +4,7 @@
 package main
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -137,4 +138,62 @@ func (s simScript) deploy() {
 		}
 		s.advance(gap, nil)
 	}
+}
+
+// simulateTeams writes the shared layer and that of web at about the same time. Whichever value is
+// bad must be rolled back, and a good one in the shared layer must pass everywhere.
+func simulateTeams(s *simulation) {
+	web := simScript{s, s.addGroup("web", "web", pickOne(s.rng, 1, 2, 3, 5), true, true)}
+	s.addServices(pickOne(s.rng, 1, 2, 4), 2)
+	s.healthy = pickOne(s.rng, simHealthy, 10*time.Second)
+	s.isFlaky = s.rng.IntN(4) == 0
+	if s.rng.IntN(3) == 0 {
+		s.after(0, 25, func() { s.failLeader(time.Second) })
+	}
+
+	own := pickOne(s.rng, valueGood, valueSick, valueCrash, valueInvalid)
+	shared := pickOne(s.rng, valueGood, valueGood, valueSick, valueCrash+" for web")
+	s.after(0, 2, func() { s.set("A", own) })
+	if s.rng.IntN(3) == 0 { // the team repeats its mistake
+		s.after(3, 30, func() { s.set("A", own) })
+	}
+	s.advance(time.Second, nil)
+	s.set("C", shared)
+	written := s.revision()
+	if shared == valueGood {
+		web.wantSpared(written)
+	}
+	s.checkAndRepair()
+}
+
+// addServices starts groups that share only the layer common with web.
+func (s *simulation) addServices(count, size int) {
+	for i := range count {
+		s.addGroup(fmt.Sprintf("api%d-", i), "api", size, true, true)
+	}
+	s.advance(simSetupTime, nil)
+}
+
+// wantSpared checks that -wait for a revision of C succeeds in the group, and that it stays stored.
+func (s simScript) wantSpared(revision uint64) {
+	outcome := changePending
+	s.advance(5*time.Minute, func() bool {
+		if s.leader != nil {
+			outcome = s.leader.outcome(0, revision, 0)
+		}
+		return outcome != changePending && outcome != changeInconclusive
+	})
+	s.settle()
+	s.want(outcome == changePassed, "the shared change passed, not "+string(outcome))
+	s.want(s.lastWrite("common", "C").number == revision, "the shared change stored")
+}
+
+// checkInRate returns the check-ins per second until a change to a key has passed in the group.
+func (s simScript) checkInRate(key string) float64 {
+	start, before := s.now, s.checkIns
+	s.set(key, valueGood)
+	s.until("a pass", func() bool { return slices.Contains(s.leader.Good, s.revision()) })
+	rate := float64(s.checkIns-before) / (s.now - start).Seconds()
+	s.settle()
+	return rate
 }

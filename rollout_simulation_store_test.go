@@ -264,7 +264,7 @@ func (s *simulation) rollBack(g *simGroup) {
 func (s *simulation) planRollback(g *simGroup, r groupRecord) (commands []*command, err error) {
 	for i, ref := range g.layers {
 		cmd := &command{Op: opPatch, NS: ref.ns, Actor: g.name, Comment: r.Failure.comment(i)}
-		if r.Good[i] != r.Target[i] {
+		if r.restores(i) {
 			cmd.Changes, err = s.db.layerRollback(ref.ns, r, i, g.isApp[i], s.storeTime())
 		}
 		if err != nil {
