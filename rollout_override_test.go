@@ -152,6 +152,31 @@ func TestOverrideReach(t *testing.T) {
 	}
 }
 
+// TestOverrideBesideOutage checks that a group which is down refuses an override only while no other
+// group of the layer is up.
+func TestOverrideBesideOutage(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const ns, killSwitch = "beside", `PATCH /api/v1/config/NS {"OFF":"1"}`
+	n.put(t, ns, "A", "1")
+	down := playInstance(t, n, n.addKey(t, "beside-down", "app", ns), ns)
+	down.exit(exitFailed)
+	n.put(t, ns, "A", "2")
+	n.writeNow(t, ns, killSwitch, http.StatusConflict)
+
+	up := playInstance(t, n, n.addKey(t, "beside-up", "app", ns), ns)
+	notes := n.writeNow(t, ns, killSwitch, http.StatusOK).Notes
+	isAboutOverride := func(note string) bool { return strings.Contains(note, "beside-down") && strings.Contains(note, "-now") }
+	if !slices.ContainsFunc(notes, isAboutOverride) {
+		t.Errorf("got the notes %q, want the unreached group named", notes)
+	}
+	up.wantOverridden(true)
+	down.wantOverridden(false)
+
+	n.writeNow(t, ns, `PATCH /api/v1/config/NS {"A":"2","OFF":"1"}`, http.StatusOK)
+	down.wantOverridden(true)
+}
+
 // TestOverrideOfOneLayer checks that a rejected base layer neither blocks an override nor travels
 // with it, and that the audit log records who has skipped the checks.
 func TestOverrideOfOneLayer(t *testing.T) {

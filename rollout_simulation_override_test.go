@@ -4,6 +4,7 @@
 //     and stays until someone writes its key again.
 //   - No change that the group has yet to pass travels with it.
 //   - A group that limits the layer gets an ordinary rollout, and only one with a role refuses.
+//     One that is down does not refuse while another is up.
 //   - When -wait succeeds, every instance has stayed up with the value.
 
 package main
@@ -40,7 +41,13 @@ func (s *simulation) override(cmd *command) (isFinal bool) {
 		return false
 	}
 	key, value := cmd.Changes[0].Key, *cmd.Changes[0].Value
-	planner := newOverridePlanner(&s.db.view, cmd, nil)
+	var states []overrideState
+	for _, g := range s.groups {
+		if layer := slices.Index(g.layers, reference{ns: cmd.NS}); layer >= 0 && g.leader != nil {
+			states = append(states, g.leader.overrideState(layer))
+		}
+	}
+	planner := newOverridePlanner(&s.db.view, cmd, nil, states)
 	targets := map[*simGroup]overrideTarget{}
 	for _, g := range s.groups {
 		layer := slices.Index(g.layers, reference{ns: cmd.NS})
@@ -101,6 +108,20 @@ func (s *simulation) checkRefusal(g *simGroup, layer int, key string) {
 	if !g.isApp[layer] || slices.Contains(g.limited, layer) || len(others) == 0 {
 		s.violatef("%s blocks a write with -now", g.name)
 	}
+	for _, other := range s.groups {
+		takesOverride := other.layers[layer].ns == ns && !slices.Contains(other.limited, layer)
+		isBesideOutage := takesOverride && g.leader.isInOutage()
+		if isBesideOutage && slices.ContainsFunc(other.live(), s.isLongHealthy) {
+			s.violatef("%s is down, and keeps a write with -now from %s", g.name, other.name)
+		}
+	}
+}
+
+// isLongHealthy reports whether the leader must know that an instance is healthy.
+func (s *simulation) isLongHealthy(in *simInstance) bool {
+	age := in.uptime() - time.Duration(in.status.Since)*time.Millisecond
+	isHeard := in.cutOffUntil == 0 && age > crashMemory
+	return in.verdict == healthOK && isHeard
 }
 
 // checkReach checks the settings that an override of value has just made good.
