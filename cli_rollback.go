@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -173,7 +174,8 @@ func (c *cli) describeRollback(r release, result writeResult, err error) string 
 // leaderRollback describes how the leader has rolled a release back, or returns "".
 func (r rollout) leaderRollback(rel release) string {
 	for _, g := range r.groupsWith(changeFailed) {
-		if revision := g.layer(rel.ns).RolledBackIn; revision > rel.revision {
+		revision := cmp.Or(r.rolledBackIn, g.layer(rel.ns).RolledBackIn) // another group may have caused it
+		if revision > rel.revision {
 			return fmt.Sprintf("rolled back in revision %d", revision)
 		}
 	}

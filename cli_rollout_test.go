@@ -219,3 +219,67 @@ func TestWaitNamesEarlierChange(t *testing.T) {
 		mustContain(t, own.judge(nil, nil, verdicts, true).failure(), fmt.Sprintf("%s@%d", ns, earlier))
 	}
 }
+
+// TestOneNotePerCause checks that the CLI counts the groups that have failed with one change or have
+// lost one API key, and that -wait knows of a rollback which none of them has caused.
+func TestOneNotePerCause(t *testing.T) {
+	t.Parallel()
+	const groups = 13
+	n := startCluster(t, 1).leader()
+	s := newShell(t, adminKey, n)
+	good := revisions{n.put(t, "common", "A", "1").Revision}
+	key := n.addKey(t, "fleet", "reader", "common")
+	var fleet []*playedInstance
+	for i := range groups {
+		in := checkIn{Command: fmt.Sprintf("svc-%c", 'a'+i), Layers: []string{"common"}, ID: fmt.Sprintf("r%d-a", i), Name: fmt.Sprint("node@", i)}
+		fleet = append(fleet, &playedInstance{tb: t, node: n, key: key, in: in})
+	}
+	checkInAll := func(status instanceStatus, isDone func(groupView) bool) {
+		eventually(t, waitTimeout, func() (pending error) {
+			for _, p := range fleet {
+				p.in.instanceStatus = status
+				if response, err := p.checkIn(); !isDone(response.Record) {
+					pending = fmt.Errorf("got %+v (%v)", response, err)
+				}
+			}
+			return pending
+		})
+	}
+	wantOneNote := func(args ...string) {
+		t.Helper()
+		_, _, output := s.run("", args...)
+		if names := strings.Count(output, "svc-"); names != 1+maxNamedGroups {
+			t.Fatalf("got %s, want one note with a few names", output)
+		}
+		if !strings.Contains(output, fmt.Sprint(groups, " groups")) {
+			t.Errorf("got %s, want the number of groups", output)
+		}
+	}
+
+	status := instanceStatus{Running: good, Health: healthOK}
+	checkInAll(status, func(r groupView) bool { return r.Good.is(good) })
+	bad := release{ns: "common", revision: n.put(t, "common", "A", "bad").Revision}
+	status.Tried = revisions{bad.revision}
+	status.Outcome = trialInvalid
+	checkInAll(status, func(r groupView) bool { return r.Halt != "" })
+	wantOneNote("status")
+	wantOneNote("set", "common", "A=bad", "-wait", "1m")
+
+	n.request(t, "PATCH", "/api/v1/config/common?comment=Rolled+back:+x", `{"A":"1"}`)
+	rollback := n.lastEvent(t, "common").Revision
+	checkInAll(status, func(r groupView) bool { return r.Target.at(0) == rollback })
+	verdicts := n.rollouts(t, adminKey, fmt.Sprint("namespace=common&revision=", bad.revision))
+	conclusion := new(cli).conclusion([]release{bad}, []rollout{bad.judge(nil, nil, verdicts, true)})
+	if quotedCommand(conclusion) != "" || !strings.Contains(conclusion, fmt.Sprint(rollback)) {
+		t.Errorf("got %q, want revision %d and no command", conclusion, rollback)
+	}
+
+	s.mustRun("key", "rm", "fleet")
+	eventually(t, waitTimeout, func() error {
+		if list := n.rollouts(t, adminKey, ""); len(list.LockedOut) < groups {
+			return fmt.Errorf("got %+v, want all locked out", list)
+		}
+		return nil
+	})
+	wantOneNote("status")
+}
