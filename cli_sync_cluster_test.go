@@ -286,17 +286,19 @@ func (c *fakeContainer) podStatus() kubeFields {
 
 // A fakeCluster runs the controllers and the kubelet for a fakeKubernetes.
 type fakeCluster struct {
-	api      *fakeKubernetes
-	pods     []*fakePod               // oldest first
-	decoded  map[string]*fakeWorkload // by path
-	created  int                      // pods
-	linger   time.Duration            // how long a deleted pod keeps running
-	capacity int                      // if set, how many pods of a workload's template can be scheduled
-	outage   bool                     // every start ends in a crash
-	isSick   bool                     // see fakeContainer.sicken
-	warmUp   time.Duration            // if set, how long a container runs before it is ready
+	api       *fakeKubernetes
+	pods      []*fakePod               // oldest first
+	decoded   map[string]*fakeWorkload // by path
+	created   int                      // pods
+	linger    time.Duration            // how long a deleted pod keeps running
+	capacity  int                      // if set, how many pods of a workload's template can be scheduled
+	fullUntil time.Time                // no pod can be scheduled before then
+	outage    bool                     // every start ends in a crash
+	isSick    bool                     // see fakeContainer.sicken
+	warmUp    time.Duration            // if set, how long a container runs before it is ready
 
-	evictions int // by requests
+	evictions  int            // by requests
+	onEviction func(*fakePod) // if set, runs before each
 }
 
 type fakePod struct {
@@ -325,7 +327,11 @@ func newFakeCluster() *fakeCluster {
 	c := &fakeCluster{api: newFakeKubernetes(), decoded: map[string]*fakeWorkload{}, linger: 2 * time.Second}
 	c.api.remove = func(path string) {
 		c.evictions++
-		c.remove(c.pods[slices.IndexFunc(c.pods, func(p *fakePod) bool { return "pods/"+p.name == path })])
+		i := slices.IndexFunc(c.pods, func(p *fakePod) bool { return "pods/"+p.name == path })
+		if c.onEviction != nil {
+			c.onEviction(c.pods[i])
+		}
+		c.remove(c.pods[i])
 	}
 	return c
 }
@@ -369,9 +375,13 @@ func (c *fakeCluster) tick() {
 		}
 		group := p.owner + p.template.id
 		scheduled[group]++
-		if c.capacity == 0 || p.container.starts > 0 || scheduled[group] <= c.capacity {
+		fits := c.capacity == 0 || scheduled[group] <= c.capacity
+		hasNode := fits && !time.Now().Before(c.fullUntil)
+		if hasNode || p.container.starts > 0 {
+			wasReady := p.container.ready
 			p.container.step(p.template.Spec, c.api.data, c.outage)
-			p.container.ready = p.container.ready && time.Since(p.container.since) >= c.warmUp
+			isWarm := wasReady || time.Since(p.container.since) >= c.warmUp
+			p.container.ready = p.container.ready && isWarm
 			if c.isSick {
 				p.container.sicken()
 			}

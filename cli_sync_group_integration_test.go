@@ -134,6 +134,16 @@ func TestKubernetesSyncRolling(t *testing.T) {
 			s.change(1, `"delete" on pods`, "set A=2 -now")
 		},
 
+		"a StatefulSet is unready with a value": func(s *rollingScene) {
+			s.add(kubeDeployment, "web", "replicas: 1, progressDeadlineSeconds: 30", webSecret)
+			s.add(kubeStatefulSet, "db", "replicas: 2", webSecret)
+			s.startRolling("secret/web NS")
+			s.cluster.leader().put(s.t, s.ns, "A", "hang")
+			s.sync.waitForLog("restoring")
+			s.waitRollback("1")
+			s.wantPods(3, kubeData{"A": "1"})
+		},
+
 		"the overlay of the guide": func(s *rollingScene) {
 			overlay := found(text(s.t, "docs/kubernetes.md"), `(?s)kustomization.yaml <<'END'\n(.*?)END`)[0]
 			overlay = strings.NewReplacer("namespace: shop", "namespace: "+s.ns, "confman.confman.svc", "elsewhere.example.com").Replace(overlay)

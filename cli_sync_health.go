@@ -13,6 +13,9 @@ import (
 // syncProbation makes the leader's deadline twice the default one of a Deployment.
 const syncProbation = 2 * defaultProgressDeadline / deadlineProbations
 
+// restartGrace is how long a workload may have no ready pod during a trial, before sync reports that.
+const restartGrace = 15 * time.Second
+
 // publish reports the state of an object. See groupLink.publish for endsTurn.
 func (s *syncer) publish(o *syncedObject, endsTurn bool) {
 	o.watcher.publish(o.statusReports())
@@ -38,8 +41,9 @@ func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
 	}
 	status.Health, status.Reason = s.healthOf(o)
 	status.Undelivered = s.obstacleToOverride(o) != ""
+	status.LacksPods = o.isForced && slices.ContainsFunc(s.workloadsOf(o), (*syncedWorkload).lacksPods)
 	if o.isWithheld() && !o.isPending() {
-		o.noteWithheld(&status)
+		s.noteWithheld(o, &status)
 	}
 	if m.skipped != nil {
 		status.Tried = m.skipped
@@ -68,7 +72,7 @@ func (o *syncedObject) isWithheld() bool {
 
 // noteWithheld amends the status of an object that withholds its settings. As an instance, it has
 // failed with them, and has returned to the last good ones if there are any.
-func (o *syncedObject) noteWithheld(status *instanceStatus) {
+func (s *syncer) noteWithheld(o *syncedObject, status *instanceStatus) {
 	m := o.member
 	status.Reason = cmp.Or(o.change.refused, o.change.rejected)
 	if o.failures != nil {
@@ -86,23 +90,25 @@ func (o *syncedObject) noteWithheld(status *instanceStatus) {
 	for _, failure := range o.failures {
 		status.Details = append(status.Details, singleLine(failure, 200))
 	}
+	// After the rollback, sync no longer knows which data was rejected, so deleteRejected comes first.
+	isConvicted := o.change.verdict.isAtFault() && s.blockingPods(o) == nil
 	switch {
 	case o.failures != nil || o.change.refused != "":
 		status.Outcome = trialInvalid
-	case status.Health == healthTrying:
-		status.Outcome = trialReturning
-	case status.Health == healthFailing:
-		status.Outcome = trialUnclear
-	default:
+	case isConvicted, status.Health == healthOK:
 		status.Outcome = trialRejected
 		status.Rejections = maxRetries + 1 // the old pods are the witnesses, so it needs no second try
+	case status.Health == healthTrying:
+		status.Outcome = trialReturning
+	default:
+		status.Outcome = trialUnclear
 	}
 }
 
 // healthOf returns how the workloads fare with the data that an object holds, and why they fail.
 func (s *syncer) healthOf(o *syncedObject) (instanceHealth, string) {
 	if s.isTrying(o) {
-		return healthTrying, ""
+		return healthTrying, s.describeDown(o)
 	}
 	if obstacle := s.obstacleToOverride(o); obstacle != "" {
 		return healthFailing, obstacle
@@ -114,6 +120,16 @@ func (s *syncer) healthOf(o *syncedObject) (instanceHealth, string) {
 		return healthFailing, w.String() + " has too few ready pods"
 	}
 	return healthOK, ""
+}
+
+// describeDown names a workload of an object that has been down for restartGrace, or returns "".
+func (s *syncer) describeDown(o *syncedObject) string {
+	for _, w := range s.workloadsOf(o) {
+		if !w.downSince.IsZero() && time.Since(w.downSince) >= restartGrace {
+			return w.String() + " has no ready pod"
+		}
+	}
+	return ""
 }
 
 // isTrying reports whether it is too early for a verdict on the data that an object holds.
@@ -134,7 +150,8 @@ func (s *syncer) isTrying(o *syncedObject) bool {
 	}
 	// A change that came while the pods recover from the trial of an earlier process could not be undone.
 	hasHadVerdict := m.status.Since != 0
-	return !hasHadVerdict && s.unhealthyWorkload(o) != nil
+	isBroken := func(w *syncedWorkload) bool { return !w.isWorking() }
+	return !hasHadVerdict && slices.ContainsFunc(s.workloadsOf(o), isBroken)
 }
 
 // obstacleToOverride returns why the pods do not get the data of an override, or crash with it.
@@ -146,8 +163,8 @@ func (s *syncer) obstacleToOverride(o *syncedObject) string {
 	return obstacle
 }
 
-// deliveryOf reports whether the pods that sync can replace have stayed up with an object's latest data,
-// ready or not. If not, it returns what keeps them from that, if anything does.
+// deliveryOf reports whether the started pods that sync can replace have stayed up with an object's latest
+// data, ready or not. It also returns what keeps those or any missing pods from that, if anything does.
 func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string) {
 	var failure string
 	if o.status.state == stateFailed {
@@ -165,12 +182,11 @@ func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string)
 		if crash := w.crashWith(o); crash != "" {
 			return false, crash
 		}
-		if s.hasStayedUp(w, o) {
-			continue
-		}
-		isDelivered = false
-		if w.isOverdueWith(o) {
-			obstacle = w.String() + " has pods that do not run the data, and has passed its deadline"
+		hasStayedUp := s.hasStayedUp(w, o)
+		isDelivered = isDelivered && hasStayedUp
+		isUnfinished := !hasStayedUp || w.lacksPods()
+		if isUnfinished && w.isOverdueWith(o) {
+			obstacle = w.String() + " has too few pods that run the data, and has passed its deadline"
 		}
 	}
 	return isDelivered, cmp.Or(o.member.evictRefusal, obstacle)
@@ -197,19 +213,33 @@ func (w *syncedWorkload) crashWith(o *syncedObject) string {
 	return ""
 }
 
-// hasStayedUp reports whether each pod that a restart replaces has run an object's data for -healthy.
+// hasStayedUp reports whether each started pod that a restart replaces has run an object's data for
+// -healthy, and there is one.
 func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 	isUnproven := func(c *syncedContainer) bool {
 		isUp := c.State.Running != nil || c.Ready // an init container that has finished is ready
 		return !isUp || time.Since(c.run.noticed) < o.healthy
 	}
 	for _, p := range w.pods {
-		if w.replaces(p) && (!p.isCurrent(o) || slices.ContainsFunc(p.containers, isUnproven)) {
+		if !w.replaces(p) || !p.hasStarted() {
+			continue
+		}
+		if !p.isCurrent(o) || slices.ContainsFunc(p.containers, isUnproven) {
 			return false
 		}
 	}
-	lacksPods := w.canTry() && w.pods == nil
-	return !lacksPods && !s.isDraining(w, o)
+	isUntried := w.canTry() && w.countPending() == len(w.pods)
+	return !isUntried && !s.isDraining(w, o)
+}
+
+// lacksPods reports whether a pod has yet to be created, or one that the workload needs has yet to start.
+func (w *syncedWorkload) lacksPods() bool {
+	if !w.canTry() {
+		return false
+	}
+	desired, _, _ := w.podCounts()
+	needsPending := w.countPending() > 0 && !w.isAvailable()
+	return len(w.pods) < desired || needsPending
 }
 
 // workloadsOf returns the workloads that sync restarts, or would, for an object.
@@ -220,7 +250,7 @@ func (s *syncer) workloadsOf(o *syncedObject) []*syncedWorkload {
 // unhealthyWorkload returns one of an object's workloads that lacks pods, or nil.
 func (s *syncer) unhealthyWorkload(o *syncedObject) *syncedWorkload {
 	for _, w := range s.workloadsOf(o) {
-		if !w.isHealthy() {
+		if !w.isAvailable() {
 			return w
 		}
 	}

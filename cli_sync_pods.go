@@ -50,8 +50,11 @@ func periodOf(annotation string) *dataPeriod {
 
 // sameData also holds across a deletion of the object, which changes the version.
 func (p *dataPeriod) sameData(other *dataPeriod) bool {
-	return p.version == other.version || len(p.data) > 0 && maps.Equal(p.data, other.data)
+	return p.version == other.version || p.holds(other.data)
 }
+
+// holds reports whether the period is known to have had some data.
+func (p *dataPeriod) holds(data kubeData) bool { return len(p.data) > 0 && maps.Equal(p.data, data) }
 
 // A dataHistory is what an object has held since this process first read it.
 type dataHistory struct {
@@ -73,6 +76,14 @@ func (h *dataHistory) note(o kubeObject, from time.Time) {
 		h.recent = append(h.recent[max(0, len(h.recent)-maxPeriods):], period)
 	}
 	h.seen = o.date
+}
+
+// named is like periodOf, but includes the data if that is what the object held first.
+func (h *dataHistory) named(annotation string) *dataPeriod {
+	if period := periodOf(annotation); !period.sameData(h.first) {
+		return period
+	}
+	return h.first
 }
 
 // settle records that the object now holds what it should.
@@ -105,8 +116,9 @@ type syncedContainer struct {
 
 	exit    error     // how it last exited; a status does not always have that
 	unready time.Time // since when it has been started but not ready, on this process's clock
+	ready   time.Time // likewise, since when it has been ready
 	ignored int       // how many of its starts say nothing about the change that is on trial
-	excused bool      // it was unready before that change
+	excused bool      // it had failed before that change, and has not recovered
 }
 
 // A containerRun is one start of a container.
@@ -164,6 +176,13 @@ func (s *syncer) list(ctx context.Context) error {
 			p.owner.pods = append(p.owner.pods, p)
 		}
 	}
+	for _, w := range s.workloads {
+		if !w.isDown() {
+			w.downSince = time.Time{}
+		} else if w.downSince.IsZero() {
+			w.downSince = time.Now()
+		}
+	}
 	s.listed = date
 	return nil
 }
@@ -186,6 +205,7 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 			if c.run.hasOtherData() {
 				c.ignored, c.unready = c.run.number, time.Time{}
 			}
+			c.ready = time.Time{}
 			c.run = containerRun{c.starts(), from, date, time.Now(), map[*syncedObject][]*dataPeriod{}}
 		}
 		if exit := cmp.Or(c.State.Terminated, c.LastState.Terminated); exit != nil {
@@ -193,8 +213,13 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 		}
 		if c.Ready {
 			c.unready = time.Time{}
-		} else if c.run.number > 0 && c.unready.IsZero() {
-			c.unready = time.Now()
+			c.ready = cmp.Or(c.ready, time.Now())
+		} else if c.hasStarted() {
+			c.unready = cmp.Or(c.unready, time.Now())
+			c.ready = time.Time{}
+		}
+		if c.isReadyFor(probationPeriod) {
+			c.excused = false
 		}
 	}
 }
@@ -230,9 +255,9 @@ func (p *syncedPod) earlierData(o *syncedObject) []*dataPeriod {
 	switch w := p.owner; {
 	case w == nil:
 	case !w.hasMarkOf(p, o):
-		return []*dataPeriod{periodOf(p.Metadata.Annotations[key])}
+		return []*dataPeriod{o.history.named(p.Metadata.Annotations[key])}
 	case w.Metadata.Annotations[key] != "":
-		return append(periods, periodOf(w.Metadata.Annotations[key]))
+		return append(periods, o.history.named(w.Metadata.Annotations[key]))
 	}
 	return periods
 }
@@ -243,12 +268,29 @@ func (r containerRun) otherData(o *syncedObject) []*dataPeriod {
 }
 
 func (r containerRun) hasOtherData() bool {
-	for o := range r.read {
-		if len(r.otherData(o)) > 0 {
-			return true
+	return !r.hasOnly(func(o *syncedObject, period *dataPeriod) bool { return period.sameData(o.history.settled) })
+}
+
+// hasOnly reports whether all that a run may have read, from any object, matches.
+func (r containerRun) hasOnly(match func(*syncedObject, *dataPeriod) bool) bool {
+	for o, periods := range r.read {
+		for _, period := range periods {
+			if !match(o, period) {
+				return false
+			}
 		}
 	}
-	return false
+	return true
+}
+
+func (c *syncedContainer) hasStarted() bool { return c.run.number > 0 }
+
+func (c *syncedContainer) isReadyFor(d time.Duration) bool {
+	return c.Ready && time.Since(c.ready) >= d
+}
+
+func (p *syncedPod) hasStarted() bool {
+	return slices.ContainsFunc(p.containers, (*syncedContainer).hasStarted)
 }
 
 func (p *syncedPod) isLeaving() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
@@ -265,6 +307,27 @@ func (p *syncedPod) isStale(o *syncedObject) bool {
 // isCurrent reports whether the pod has started with the object's data, and with no other.
 func (p *syncedPod) isCurrent(o *syncedObject) bool {
 	return !p.isStale(o) && slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.run.read[o] != nil })
+}
+
+// mayHave reports whether a container may have last started with the object's data.
+func (p *syncedPod) mayHave(o *syncedObject) bool {
+	return slices.ContainsFunc(p.containers, func(c *syncedContainer) bool {
+		return slices.ContainsFunc(c.run.read[o], o.history.settled.sameData)
+	})
+}
+
+// lacksValue is like isStale, but considers only the keys that each container reads.
+func (p *syncedPod) lacksValue(o *syncedObject) bool {
+	for _, c := range p.containers {
+		for _, period := range c.run.otherData(o) {
+			changed := changedNames(period.data, o.data)
+			isAffected := func(ref kubeReference) bool { return ref.keys() == nil || containsAny(ref.keys(), changed) }
+			if slices.ContainsFunc(p.Spec.references(o.object, c.spec), isAffected) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // keptData returns the other data that the pod keeps until it is replaced, in the containers that

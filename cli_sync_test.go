@@ -714,12 +714,13 @@ func TestSyncRestores(t *testing.T) {
 		w.wantData(kubeData{"A": want})
 		w.wantLogged("restoring", 0)
 	}
-	// withPendingPod rotates A while a pod of web cannot be scheduled.
-	withPendingPod := func(w *syncWorld) {
+	// withPendingPods rotates A while only some of the four new pods of web can be scheduled.
+	withPendingPods := func(w *syncWorld, capacity int) {
 		w.deploy(webPath, workerPath)
+		w.put(workerPath, "spec: {replicas: 1}")
 		w.put(webPath, "spec: {replicas: 4}")
 		w.settle()
-		w.capacity = 3
+		w.capacity = capacity
 		w.set("A=rotated")
 		w.run(30 * time.Second)
 	}
@@ -764,7 +765,7 @@ func TestSyncRestores(t *testing.T) {
 			restores(w, "1")
 		},
 		"a pod stays pending after a good change": func(w *syncWorld) {
-			withPendingPod(w)
+			withPendingPods(w, 3)
 			w.capacity = 0
 			w.setImage(workerPath, "tolerant")
 			w.set("A=crash")
@@ -820,7 +821,7 @@ func TestSyncRestores(t *testing.T) {
 			}
 		},
 		"a broken image follows": func(w *syncWorld) {
-			withPendingPod(w)
+			withPendingPods(w, 1)
 			defer w.keepsPods(workerPath)()
 			w.capacity = 0
 			w.setImage(webPath, "broken")
@@ -828,12 +829,22 @@ func TestSyncRestores(t *testing.T) {
 			w.wantLogged("template has changed", 1)
 		},
 		"an outage follows the deadline": func(w *syncWorld) {
-			withPendingPod(w)
+			withPendingPods(w, 1)
 			w.run(time.Minute)
 			w.outage = true
 			w.podsOf(webPath)[0].container.crash()
 			keeps(w, "rotated")
-			w.wantLogged("after the deadline", 1)
+			w.wantLogged("keeping the data", 1)
+		},
+		"an outage and a broken image follow a pass": func(w *syncWorld) {
+			withPendingPods(w, 3)
+			w.wantState("running")
+			w.outage = true
+			w.podsOf(webPath)[0].container.crash()
+			w.run(time.Minute)
+			w.setImage(webPath, "broken")
+			w.run(time.Minute)
+			w.wantData(kubeData{"A": "rotated"})
 		},
 		"a long rollout fails at its end": func(w *syncWorld) {
 			w.deploy(dbPath)
