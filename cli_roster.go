@@ -47,7 +47,14 @@ type listHistory []event
 // loadListHistory returns the changes to a key, or to all keys of a namespace. It is empty if the
 // API key cannot read them.
 func (c *cli) loadListHistory(ctx context.Context, ns, key string) (listHistory, error) {
-	events, err := collect(listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1000"}))
+	return c.loadListHistoryFor(ctx, ns, key, namespaceVersion{})
+}
+
+// loadListHistoryFor is loadListHistory for a caller that has just read a version of the namespace.
+// The history is at least that recent, and costs no Raft entry if the namespace exists.
+func (c *cli) loadListHistoryFor(ctx context.Context, ns, key string, version namespaceVersion) (listHistory, error) {
+	query := auditQuery{ns: ns, key: key, pageSize: "1000", minRevision: version.revision}
+	events, err := collect(listEvents[event](ctx, &c.apiClient, query))
 	if isNotFound(err) || errors.Is(err, errForbidden) {
 		return nil, nil
 	}
