@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -213,14 +214,7 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 	w := newTestStore(t, t.TempDir())
 	w.apply(setCommand("long", recipientsKey, strings.Join(words, " ")+" "+ana+" "+team), setCommand("long", "K", secret("long")),
 		setCommand("comment", recipientsKey, team+" # Jürgensen"), setCommand("comment", "K", secret("comment")))
-	backup := filepath.Join(t.TempDir(), "backup")
-	writeFile(t, backup, string(serveGet(t, newReadOnlyServer(w), "/api/v1/backup?stale").body))
-	c := newCluster(t, 1)
-	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(c.nodes[0].args), "-restore", backup)...); code != 0 {
-		t.Fatalf("-restore: %s", stderr)
-	}
-	c.start()
-	n := c.leader()
+	n := startNodeWith(t, w)
 	s := newShell(t, adminKey, n)
 	s.wantExit(0, "", "set confman.names me="+s.newAgeKey("key")+" team="+team)
 	s.wantExit(0, "hunter2", "set shop -secret K")
@@ -246,6 +240,138 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 	}
 	s.wantExit(0, "", "share -y shop bo "+key())
 	s.wantExit(0, "", "unshare -y * bo")
+}
+
+// startNodeWith starts a node with the contents of a store, which no leader has checked.
+func startNodeWith(t *testing.T, w *testStore) *node {
+	backup := filepath.Join(t.TempDir(), "backup")
+	writeFile(t, backup, string(serveGet(t, newReadOnlyServer(w), "/api/v1/backup?stale").body))
+	c := newCluster(t, 1)
+	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(c.nodes[0].args), "-restore", backup)...); code != 0 {
+		t.Fatalf("-restore: %s", stderr)
+	}
+	c.start()
+	return c.leader()
+}
+
+// TestUnshareAmongMany scatters a leaver's access over many namespaces. Afterwards her private keys
+// must decrypt nothing, and the other namespaces must have cost no Raft entry.
+func TestUnshareAmongMany(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	encrypt := (&sharingTest{T: t}).encrypt
+	owner := newIdentity(t)
+	spare := owner.Recipient().String()
+	hers := []*age.X25519Identity{newIdentity(t), newIdentity(t)}
+	herKeys := []string{hers[0].Recipient().String(), hers[1].Recipient().String()}
+	team := []string{spare, newIdentity(t).Recipient().String()}
+
+	n := startCluster(t, 1).leader()
+	n.put(t, namesNamespace, "ana", herKeys[0])
+	names := map[string]string{"ana": herKeys[1], alwaysRecipient: spare, sharingRuleKey("managed-*", "bo"): team[1]}
+	const ways = 5
+	isAffected := map[string]bool{}
+	for _, kind := range []string{"managed-", "listed-"} {
+		for i, way := range r.Perm(4 * ways) {
+			ns := fmt.Sprint(kind, i)
+			isAffected[ns] = way < ways
+			n.put(t, ns, recipientsKey, strings.Join(team, " "))
+			n.put(t, ns, "S0", encrypt(ns, team))
+			n.put(t, ns, "S1", encrypt(ns, team))
+			secret := fmt.Sprint("S", r.IntN(2))
+			ana := herKeys[r.IntN(2)]
+			withAna := append(slices.Clone(team), ana)
+			switch way {
+			case 0: // a former recipient
+				n.put(t, ns, secret, encrypt(ns, withAna))
+			case 1: // no label
+				n.put(t, ns, secret, encrypt("", withAna))
+			case 2: // a label that omits her
+				n.put(t, ns, secret, encrypt(ns, team, ana))
+			case 3: // only the list
+				n.put(t, ns, recipientsKey, strings.Join(withAna, " "))
+			case 4: // a rule
+				names[sharingRuleKey(ns, "ana")] = ana
+				n.put(t, ns, secret, encrypt(ns, withAna))
+			}
+		}
+	}
+	for key, value := range names { // last, because the rules would refuse such secrets
+		n.put(t, namesNamespace, key, value)
+	}
+	for i := range 10 {
+		n.patch(t, fmt.Sprint("temporary-", i, "?revert=1h"), `{"DEBUG":"1"}`)
+	}
+	before := n.put(t, "marker", "K", "v").Revision
+	proxy, log := newLoggingProxy(t, n, func(*http.Request) {})
+	s := newShell(t, adminKey, proxy)
+	s.env = append(s.env, "CONFMAN_AGE_KEY="+owner.String())
+	s.wantExit(0, "", "unshare -y * ana")
+
+	requests := log.take()
+	for ns, want := range isAffected {
+		for key, e := range n.entriesByKey(t, ns) {
+			decrypts := func(id *age.X25519Identity) bool {
+				_, ok := openWith(id, e.Value)
+				return ok
+			}
+			if slices.ContainsFunc(hers, decrypts) || containsAny(strings.Fields(e.Value), herKeys) {
+				t.Errorf("ana still has access through %s/%s", ns, key)
+			}
+		}
+		if got := n.lastEvent(t, ns).Revision > before; got != want {
+			t.Errorf("%s: got changed %v, want %v", ns, got, want)
+		}
+		isIrrelevant := !want && strings.HasPrefix(ns, "managed-")
+		if isIrrelevant && strings.Contains(requests, "/"+ns+"?") {
+			t.Errorf("unshare read %s", ns)
+		}
+	}
+
+	s.wantExit(0, "", "share")
+	s.wantExit(0, "", "share -always -y managed-* bo "+team[1])
+	s.wantExit(0, "", "reseal -y *")
+	s.wantExit(1, "", "secrets", "to rotate")
+	n.stop()
+	if got := n.countInRaftLog(t, `"op":"begin"`); got == 0 || got > 10 {
+		t.Errorf("got %d barriers in the Raft log, want a few for the start and five commands", got)
+	}
+}
+
+// TestUnshareNeedsHistory has a secret that only the history of its list links to the leaver. Neither
+// a node that lags nor a rule that is not in force may hide that.
+func TestUnshareNeedsHistory(t *testing.T) {
+	t.Parallel()
+	ana := newIdentity(t).Recipient().String()
+	bo := newIdentity(t).Recipient().String()
+	w := newTestStore(t, t.TempDir())
+	inertRule := setCommand(namesNamespace, sharingRuleKey("shop", "bo"), bo)
+	inertRule.CorrelationID = "rule" // the default would have a slash
+	w.apply(setCommand("shop", "K", (&sharingTest{T: t}).encrypt("shop", []string{bo})),
+		setCommand(namesNamespace, "ana", ana), inertRule,
+		setCommand("shop", recipientsKey, ana), setCommand("shop", recipientsKey, bo))
+	lagging, _ := newLoggingProxy(t, startNodeWith(t, w), func(r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, auditPath("")) && !r.URL.Query().Has("consistent") {
+			r.URL.RawQuery += "&until=" + cmp.Or(r.Header.Get("Confman-Min-Revision"), "1")
+		}
+	})
+	newShell(t, adminKey, lagging).wantExit(1, "", "unshare -y * ana", "ana may still decrypt K")
+}
+
+// TestUnshareDuringRestore restores an old ciphertext in a namespace that unshare has passed over.
+func TestUnshareDuringRestore(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	s := newShell(t, adminKey, n)
+	s.wantExit(0, "", "share -always -y shop bo "+s.newAgeKey("key"))
+	s.wantExit(0, "", "share -always -y shop ana "+newIdentity(t).Recipient().String())
+	s.wantExit(0, "hunter2", "set shop -secret K")
+	restore := fmt.Sprint("shop?key=K&from=shop@", n.get(t, "shop", "K").Revision)
+	s.wantExit(0, "", "unshare -always -y shop ana")
+
+	proxy := newWriteProxy(t, n, func() { n.patch(t, restore, "") })
+	s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+	s.wantExit(1, "", "unshare -y * ana", "ana may still decrypt K")
 }
 
 // TestAccessModel checks what share, secrets and unshare report against what the private keys can
