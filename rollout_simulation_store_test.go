@@ -142,10 +142,10 @@ func (s *simulation) write(ns string, values map[string]string) {
 }
 
 // newValue returns the command that writes a new value of a kind, which may have a scope, as in "sick
-// for v2". C is shared, and each group overrides the shared HIDDEN.
+// for v2". C and SWITCH are shared, and each group overrides the shared HIDDEN.
 func (s *simulation) newValue(key, kind string) *command {
 	ns := "web"
-	if key == "C" || key == "HIDDEN" {
+	if slices.Contains([]string{"C", "SWITCH", "HIDDEN"}, key) {
 		ns = "common"
 	}
 	value := fmt.Sprint(kindOf(kind), " ", s.revision()+1, strings.TrimPrefix(kind, kindOf(kind)))
