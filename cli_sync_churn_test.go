@@ -72,6 +72,62 @@ func TestSyncRollingChurn(t *testing.T) {
 	}
 }
 
+// TestSyncRollingUnrelatedTrouble checks which other failures speak for a change.
+func TestSyncRollingUnrelatedTrouble(t *testing.T) {
+	t.Parallel()
+	rollsBack := func(w *groupWorld) {
+		w.write(shopLayer, "A", "crash")
+		w.await("a rollback", func() bool { return w.rollbacks > 0 })
+		w.wantData(kubeData{"A": "1", "C": "1"})
+	}
+	for name, play := range map[string]func(w *groupWorld){
+		"an old pod is unready": func(w *groupWorld) {
+			w.podsOf(webPath)[0].isSick = true
+			w.spend(45 * time.Second)
+			rollsBack(w)
+		},
+		"pods keep being evicted": func(w *groupWorld) {
+			w.scale(webPath, 8)
+			w.warmUp = 25 * time.Second
+			var last time.Time
+			w.checked = func() {
+				if time.Since(last) >= 20*time.Second {
+					last = time.Now()
+					w.remove(w.podsOf(webPath)[0])
+				}
+			}
+			rollsBack(w)
+		},
+		"a pod with old restarts misses a probe": func(w *groupWorld) {
+			w.scale(webPath, 0)
+			pod := w.podsOf(dbPath)[0]
+			for range 3 {
+				pod.container.crash()
+				w.spend(time.Minute)
+			}
+			w.spend(crashesExpireAfter)
+			pod.isSick = true
+			w.write(shopLayer, "A", "crash")
+			w.spend(10 * time.Second)
+			pod.isSick = false
+			w.wantRollback()
+		},
+		"every start crashes": func(w *groupWorld) {
+			w.outage = true
+			w.write(shopLayer, "A", "2")
+			w.spend(5 * time.Minute)
+			w.wantData(kubeData{"A": "2", "C": "1"})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			groupTest(t, []string{webPath, dbPath}, func(w *groupWorld) {
+				w.scale(webPath, 3)
+				play(w)
+			})
+		})
+	}
+}
+
 // TestSyncRollingPendingPods checks that a pod which has not started proves nothing either way.
 func TestSyncRollingPendingPods(t *testing.T) {
 	t.Parallel()
@@ -153,15 +209,6 @@ func TestSyncRollingUnreadyStatefulSet(t *testing.T) {
 			w.spend(time.Minute)
 			w.wantEvictions(0)
 		},
-		"its startup probe allows for more than the deadline": func(w *groupWorld) {
-			w.put(dbPath, `spec: {progressDeadlineSeconds: 60,
-				template: {spec: {containers: [{name: app, startupProbe: {}, envFrom: [{secretRef: {name: web}}]}]}}}`)
-			w.spend(time.Minute)
-			w.warmUp = 3 * time.Minute
-			w.write(shopLayer, "A", "2")
-			w.spend(4 * time.Minute)
-			w.wantEvictions(0)
-		},
 		"the Role lacks delete": func(w *groupWorld) {
 			w.api.faults["DELETE pods/*"] = http.StatusForbidden
 			w.write(shopLayer, "A", "hang")
@@ -179,6 +226,47 @@ func TestSyncRollingUnreadyStatefulSet(t *testing.T) {
 			})
 		})
 	}
+
+	// A startup probe postpones the deletion, and does not prevent it.
+	for value, want := range map[string]int{"2": 0, "hang": 1} {
+		groupTest(t, []string{dbPath}, func(w *groupWorld) {
+			w.put(dbPath, `spec: {template: {spec: {containers: [{name: app, startupProbe: {}, envFrom: [{secretRef: {name: web}}]}]}}}`)
+			w.scale(dbPath, 2)
+			w.warmUp = 100 * time.Second
+			w.write(shopLayer, "A", value)
+			w.spend(4 * time.Minute)
+			w.wantEvictions(want)
+		})
+	}
+
+	// Before that probe has begun, the user decides. The simulated kubelet starts only the container app.
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		w.scale(dbPath, 2)
+		w.put(dbPath, `spec: {template: {spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}]}, {name: main, startupProbe: {}}]}}}`)
+		w.write(shopLayer, "A", "hang")
+		w.waitFor(rolloutPaused)
+		w.wantState("failed: .*delete pod db-1")
+		w.wantEvictions(0)
+	})
+
+	// The Deployment cannot tell which of two changes is bad, and the database has only the good one.
+	groupsTest(t, twoObjects, []string{webPath, dbPath}, func(w *groupWorld) {
+		w.put(dbPath, `spec: {progressDeadlineSeconds: null, template: {spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}]}]}}}`)
+		w.scale(dbPath, 1)
+		w.warmUp = 3 * time.Minute
+		w.write(shopLayer, "A", "2")
+		w.all[1].write(shopLayer, "M", "crash")
+		w.await("a rollback", func() bool { return w.rollbacks > 0 })
+		w.wantEvictions(0)
+	})
+
+	// Without -rolling, sync deletes no pod.
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.deploy(dbPath)
+		w.set("A=hang")
+		w.run(3 * time.Minute)
+		w.wantValues(dbPath, "1 hang")
+	})
 
 	// The pod that blocks the StatefulSet never gets the change to the second object.
 	groupsTest(t, twoObjects, []string{dbPath}, func(w *groupWorld) {
@@ -207,9 +295,12 @@ func TestSyncRollingOverrideOfUnusedKey(t *testing.T) {
 			w.spend(time.Minute)
 			w.startProcess() // pods are usually older than sync
 			w.spend(time.Minute)
+			w.warmUp = time.Hour // so the rolling update must not hold up the delivery
 			if d := w.writeNow("MAINTENANCE", "on"); d.Outcome != changePassed {
 				t.Errorf("got %+v", d)
 			}
+			w.warmUp = 0
+			w.spend(time.Minute)
 			w.wantEvictions(0)
 			w.writeNow("A", "2")
 			w.wantEvictions(4)
@@ -431,15 +522,14 @@ func (s *syncSchedule) checkEviction(p *fakePod) {
 func (s *syncSchedule) checkEnd() {
 	s.spend(time.Minute)
 	s.warmUp = 0
-	for i, g := range s.all {
-		g.await("the end of the rollout", func() bool {
-			isComplete := g.leader.state == rolloutComplete && g.leader.Target.is(g.stored)
-			isOver := isComplete && s.sync.objects[i].status.state == stateRunning
-			mayBeKept := s.wasDown && g.leader.state == rolloutPaused
-			return isOver || mayBeKept
-		})
+	isKept := func(g *groupWorld) bool { return g.leader.state == rolloutPaused && s.isBad(g.dataOf(g.stored)) }
+	isExcused := func() bool { return s.wasDown && slices.ContainsFunc(s.all, isKept) }
+	isOpen := func(g *groupWorld) bool {
+		isComplete := g.leader.state == rolloutComplete && g.leader.Target.is(g.stored)
+		return !isComplete || g.reader.object.status.state != stateRunning
 	}
-	if !s.wasDown {
+	s.await("the end of the rollouts", func() bool { return isExcused() || !slices.ContainsFunc(s.all, isOpen) })
+	if !isExcused() {
 		s.wantEverywhere(s.dataOf(s.stored))
 	}
 }

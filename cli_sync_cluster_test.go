@@ -171,6 +171,7 @@ type fakeContainer struct {
 	starts int
 
 	running, ready, doomed bool
+	started                bool      // any startup probe has succeeded
 	waiting                string    // why it has never started
 	since                  time.Time // the last start or exit
 	retry                  time.Time // the earliest next start
@@ -258,6 +259,7 @@ func (c *fakeContainer) podStatus() kubeFields {
 	const nodeTime = "1990-01-01T00:00:00Z"
 	exit := kubeFields{"terminated": kubeFields{"exitCode": 3, "message": "private details", "finishedAt": nodeTime}}
 	status := kubeFields{"name": "app", "image": "app", "imageID": "", "ready": c.ready, "restartCount": max(c.starts-1, 0)}
+	status["started"] = c.started
 	phase, ready := "Running", "False"
 	switch {
 	case c.starts == 0 && c.has("pending"):
@@ -295,7 +297,7 @@ type fakeCluster struct {
 	fullUntil time.Time                // no pod can be scheduled before then
 	outage    bool                     // every start ends in a crash
 	isSick    bool                     // see fakeContainer.sicken
-	warmUp    time.Duration            // if set, how long a container runs before it is ready
+	warmUp    time.Duration            // if set, how long a container runs before it is ready; twice its startup
 
 	evictions  int            // by requests
 	onEviction func(*fakePod) // if set, runs before each
@@ -307,6 +309,7 @@ type fakePod struct {
 	template  *fakeTemplate
 	container *fakeContainer
 	deleted   time.Time
+	isSick    bool // for a reason of its own
 }
 
 type fakeWorkload struct {
@@ -382,7 +385,8 @@ func (c *fakeCluster) tick() {
 			p.container.step(p.template.Spec, c.api.data, c.outage)
 			isWarm := wasReady || time.Since(p.container.since) >= c.warmUp
 			p.container.ready = p.container.ready && isWarm
-			if c.isSick {
+			p.container.started = p.container.running && time.Since(p.container.since) >= c.warmUp/2
+			if c.isSick || p.isSick {
 				p.container.sicken()
 			}
 			c.api.merge("pods/"+p.name, kubeFields{"status": p.container.podStatus()})

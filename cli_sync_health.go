@@ -214,14 +214,16 @@ func (w *syncedWorkload) crashWith(o *syncedObject) string {
 }
 
 // hasStayedUp reports whether each started pod that a restart replaces has run an object's data for
-// -healthy, and there is one.
+// -healthy, and there is one. It ignores ready pods that read none of the changed keys.
 func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 	isUnproven := func(c *syncedContainer) bool {
 		isUp := c.State.Running != nil || c.Ready // an init container that has finished is ready
 		return !isUp || time.Since(c.run.noticed) < o.healthy
 	}
 	for _, p := range w.pods {
-		if !w.replaces(p) || !p.hasStarted() {
+		isUnaffected := p.isStale(o) && p.isReady() && !p.lacksValue(o)
+		isAwaited := w.replaces(p) && !p.isPending() && !isUnaffected
+		if !isAwaited {
 			continue
 		}
 		if !p.isCurrent(o) || slices.ContainsFunc(p.containers, isUnproven) {

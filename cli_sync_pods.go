@@ -22,6 +22,9 @@ import (
 // kubeletLag is how long a kubelet may take to report a start.
 const kubeletLag = 3 * time.Second
 
+// crashesExpireAfter is how long a container must be ready, before its earlier crashes stop counting.
+const crashesExpireAfter = 5 * time.Minute
+
 // version identifies the object's data. The UID is the key, so that someone who may read only
 // workloads cannot test guesses of a secret.
 func (o kubeObject) version() string {
@@ -118,7 +121,9 @@ type syncedContainer struct {
 	unready time.Time // since when it has been started but not ready, on this process's clock
 	ready   time.Time // likewise, since when it has been ready
 	ignored int       // how many of its starts say nothing about the change that is on trial
-	excused bool      // it had failed before that change, and has not recovered
+	excused bool      // it has failed without that change, and has not recovered
+
+	startingAt time.Time // when it was last seen before the success of its startup probe, if it has one
 }
 
 // A containerRun is one start of a container.
@@ -221,6 +226,12 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 		if c.isReadyFor(probationPeriod) {
 			c.excused = false
 		}
+		if c.isReadyFor(crashesExpireAfter) {
+			c.ignored = max(c.ignored, c.run.number-1)
+		}
+		if c.spec.StartupProbe != nil && !c.Started {
+			c.startingAt = time.Now()
+		}
 	}
 }
 
@@ -289,8 +300,10 @@ func (c *syncedContainer) isReadyFor(d time.Duration) bool {
 	return c.Ready && time.Since(c.ready) >= d
 }
 
-func (p *syncedPod) hasStarted() bool {
-	return slices.ContainsFunc(p.containers, (*syncedContainer).hasStarted)
+// isPending reports whether a container has yet to start, and not because another is unready.
+func (p *syncedPod) isPending() bool {
+	isUnready := func(c *syncedContainer) bool { return c.hasStarted() && !c.Ready }
+	return !p.isReady() && !slices.ContainsFunc(p.containers, isUnready)
 }
 
 func (p *syncedPod) isLeaving() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
