@@ -253,7 +253,7 @@ func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
 
 // metricsOf scrapes a node. It returns the values by series (name and labels) and the types by
 // metric name.
-func metricsOf(t *testing.T, n *node) (values, types map[string]string) {
+func metricsOf(t testing.TB, n *node) (values, types map[string]string) {
 	t.Helper()
 	resp, err := do("GET", n.url+"/metrics", readerKey, "")
 	if err != nil || resp.status != http.StatusOK {
