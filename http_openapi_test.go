@@ -507,6 +507,8 @@ func checkStatuses(t *testing.T, c *cluster, scopedKey string) {
 		"200 POST /api/v1/login":                "TestOIDCLogin",
 		"409 POST /api/v1/login":                "TestOIDCLogin",
 		"204 DELETE /api/v1/login":              "TestSignOut",
+		"304 GET /api/v1/rollouts":              "TestBriefLists",
+		"304 GET /api/v1/programs":              "TestBriefLists",
 		"303 GET /login":                        "TestOIDCLogin",
 		"303 GET /login/callback":               "TestOIDCLogin",
 	}

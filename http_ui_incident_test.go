@@ -286,7 +286,8 @@ func TestConsoleDeliverQueued(t *testing.T) {
 	p.waitText("1 trying", ".rollout")
 	passed := n.put(t, "common", "LEVEL", "2").Revision
 	shop.waitForNote("2")
-	p.pollUntil(fmt.Sprintf(`state.rollouts.items.some(g => g.actor === 'shop' && g.layers[0].good === %d)`, passed))
+	p.waitFor(fmt.Sprintf(`import('./console/programs.js').then(m => m.loadRollouts())
+		.then(({items}) => items.some(g => g.actor === 'shop' && g.layers[0].good === %d))`, passed))
 	os.Remove(database)
 	p.pollUntil(`!!$('failures')`)
 	n.put(t, "common", "SWITCH", "on")
@@ -329,7 +330,7 @@ func TestConsoleServiceDown(t *testing.T) {
 	p.evalString(`{
 		const fetch = window.realFetch = window.fetch, headers = {'Confman-Node': 'node1'}
 		window.fetch = async (url, init) =>
-			url.includes('rollouts?') ? Response.json({items: [], known: false}, {headers}) : fetch(url, init)
+			url.includes('rollouts?namespace') ? Response.json({items: [], known: false}, {headers}) : fetch(url, init)
 	}; ''`)
 	p.click("Deliver now")
 	p.waitText("Try again", "#toast")

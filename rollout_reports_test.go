@@ -6,11 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -116,6 +119,112 @@ func TestAllPrograms(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// TestBriefLists checks through a follower what ?brief and If-None-Match leave out, and that
+// "confman status" prints the same without ?brief.
+func TestBriefLists(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	leader, followers := c.roles()
+	n := followers[0]
+	const prefix = "r0123456789ab-"
+	instances := map[string]*playedInstance{}
+	common := leader.put(t, "common", "LEVEL", "1").Revision
+	for ns, health := range map[string]instanceHealth{"calm": healthOK, "hidden": healthOK, "sick": healthFailing} {
+		p := &playedInstance{tb: t, node: leader, key: c.putAPIKey(ns, `{"role":"reader","namespaces":["common","`+ns+`"]}`)}
+		p.in = checkIn{Command: "node", Layers: []string{"common", ns}, ID: prefix + ns, Name: "node@" + ns}
+		p.in.instanceStatus = instanceStatus{Running: revisions{common, leader.put(t, ns, "NAME", ns).Revision}, Health: health}
+		instances[ns] = p
+	}
+	report := func(id, state string) {
+		r := programReport{ID: id, Name: id, State: state}
+		mustDo(t, "GET", leader.url+"/api/v1/config/calm?wait=1ms", instances["calm"].key, "", "Confman-Running", r.header())
+	}
+	memberState := stateRunning
+	// Instances and reports expire, so each attempt renews them.
+	check := func(attempt func() error) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			for _, p := range instances {
+				p.checkIn()
+			}
+			report(prefix+"calm", memberState)
+			report("loner", stateFailed)
+			report("job", stateNextStart)
+			return attempt()
+		})
+	}
+
+	check(func() error {
+		list := n.rollouts(t, instances["calm"].key, "brief")
+		isSickListed := len(list.Items) == 1 && list.Items[0].Failing == 1
+		if !isSickListed || !maps.Equal(list.Settled, map[string]int{"common": 2, "calm": 1}) {
+			return fmt.Errorf("got %+v, want the failing group, and counts for the readable layers", list)
+		}
+		if got := n.listAll(t, "/api/v1/programs", url.Values{"brief": {""}}); len(got) != 2 {
+			return fmt.Errorf("got %s, want the reports without -rolling", got)
+		}
+		return nil
+	})
+	for _, path := range []string{rolloutsPath + "?brief", "/api/v1/programs"} {
+		check(func() error {
+			etag := leader.request(t, "GET", path, "").header.Get("ETag")
+			for range 50 { // the order of a map must not matter
+				if resp := n.request(t, "GET", path, "", "If-None-Match", etag); resp.status != http.StatusNotModified {
+					return fmt.Errorf("%s: got %v, want 304", path, resp)
+				}
+			}
+			if resp := mustDo(t, "GET", n.url+path, instances["sick"].key, "", "If-None-Match", etag); resp.status != http.StatusOK {
+				return fmt.Errorf("%s with other content: got %v, want 200", path, resp)
+			}
+			return nil
+		})
+	}
+
+	check(func() error {
+		const path = rolloutsPath + "?namespace=calm"
+		etag := n.request(t, "GET", path, "").header.Get("ETag")
+		revision := leader.put(t, "unrelated", "NOW", time.Now().String()).Revision
+		instances["calm"].until(func(r groupView) bool { return r.GoodAt >= revision })
+		if resp := n.request(t, "GET", path, "", "If-None-Match", etag); resp.status != http.StatusNotModified {
+			return fmt.Errorf("after an unrelated write: got %v, want 304", resp)
+		}
+		return nil
+	})
+
+	var isOld, listedAll atomic.Bool
+	proxy := newNodeProxy(t, n)
+	address, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		query := r.URL.Query()
+		isList := r.URL.Path == rolloutsPath || r.URL.Path == "/api/v1/programs"
+		isNarrowed := query.Has("brief") || query.Has("state")
+		if isList && !isNarrowed {
+			listedAll.Store(true)
+		}
+		if isOld.Load() && query.Has("brief") {
+			r.URL.Path = "/api/v1/whoami" // which refuses the parameter
+		}
+		proxy.ServeHTTP(w, r)
+	})
+	s := newShell(t, adminKey, &node{url: address})
+	for _, memberState = range []string{stateRunning, stateFailed} { // the verdict overrules the latter
+		check(func() error {
+			isOld.Store(true)
+			_, _, want := s.run("", "status")
+			isOld.Store(false)
+			listedAll.Store(false)
+			_, _, got := s.run("", "status")
+			isComplete := strings.Contains(got, "sick") && strings.Contains(got, "loner")
+			if got != want || !isComplete {
+				return fmt.Errorf("status: got %q, want both failures, as in %q", got, want)
+			}
+			if memberState == stateRunning && listedAll.Load() {
+				return errors.New("status fetched a full list")
+			}
+			return nil
+		})
+	}
 }
 
 // TestProgramsExpire checks that a program stays listed while its long poll is open and for 15s

@@ -71,8 +71,24 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
     throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }
   if (status === 401) emit('unauthorized', body.detail)
-  if (!ok) throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
-  return {status, headers: response.headers, body}
+  if (ok || status === 304) return {status, headers: response.headers, body}
+  throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
+}
+
+const polled = new Map() // the last response by URL, oldest first
+
+/**
+ * Returns the current body of a list that is polled. The node sends it only if it has changed, so
+ * the caller must not modify it.
+ */
+export async function getPolled(path, query) {
+  const url = path + queryString(query), last = polled.get(url), etag = last?.headers.get('ETag')
+  const response = await send({path, query, headers: etag && {'If-None-Match': etag}}, quiet)
+  const current = response.status === 304 ? last : response
+  polled.delete(url)
+  polled.set(url, current)
+  if (polled.size > 10) polled.delete(polled.keys().next().value)
+  return current.body
 }
 
 /** Performs a read. Without a quorum it falls back to a stale read, and a notice warns the user. */

@@ -2,9 +2,9 @@
 
 import {changeLines, changesOf, concernedLayers, conclusionOf, describeChange, mayBlameChange,
   needsAttention} from './verdict.js'
-import {loadRollouts, layerOf, outside} from './programs.js'
+import {loadOverview, layerOf, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
-import {quiet, configPath, send, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
+import {quiet, configPath, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
 import {badge, button} from './components.js'
 import {state, on, emit, canEdit, canWrite} from './state.js'
 import {recipientsKey, rollbackComment} from './services.js'
@@ -53,21 +53,14 @@ function failuresOfReports(reports) {
 /** @param {Verdict} failure */
 const changedLayers = ({layers}) => layers.filter(layer => changesOf(layer).length)
 
-/**
- * Polls the rollouts and the instances of all namespaces. Every node is asked, so this can be slow.
- * Only the pages that show a status need the instances that have not failed.
- */
+/** Polls the rollouts and instances of all namespaces. Every node is asked, so this can be slow. */
 export const pollFailures = coalesce(async () => {
-  const showsStatus = ['home', 'service', 'namespace', 'proposal'].includes(state.route.view)
-  const query = {state: !showsStatus && 'failed', limit: 10000, stale: true}
-  const [rollouts, response] = await Promise.all([
-    loadRollouts().catch(ignoreOutage), send({path: '/programs', query}, quiet).catch(ignoreOutage),
-  ])
-  if (!response || !rollouts?.known) {
+  const overview = await loadOverview().catch(ignoreOutage), rollouts = overview?.rollouts
+  if (!rollouts?.known) {
     state.rollouts.known = false
     return emit('failures')
   }
-  const reports = outside(rollouts.lockedOut, response.body.items), groups = rollouts.items
+  const reports = outside(rollouts.lockedOut, overview.reports), groups = rollouts.items
   const all = [
     ...groups.filter(needsAttention),
     ...await failuresOfReports(outside(groups, reports.filter(({state}) => state === 'failed'))),

@@ -48,7 +48,7 @@ export async function homeView(route, signal) {
     else if (list.parentNode !== body) fill(body, list)
   }
   on('namespaces failures', draw, signal)
-  on('route', pollFailures, signal) // other pages poll only the instances that have failed
+  on('route', pollFailures, signal)
   draw()
   return {title: '', content: [header, body]}
 }

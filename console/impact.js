@@ -4,7 +4,7 @@
 import {pollFailures, failuresIn, failureConclusion, restoreOffers, suspectLines} from './failures.js'
 import {blamedKeys, changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
   reasonLines} from './verdict.js'
-import {loadInstances, describeImpact, isRolling, layerOf, listNames, restarts} from './programs.js'
+import {loadInstances, describeImpact, isGroupLayer, isRolling, layerOf, listNames, restarts} from './programs.js'
 import {isAwaited} from './rollout.js'
 import {quiet, send, findNote} from './api.js'
 import {callout, disclosure, revisionLink} from './components.js'
@@ -211,7 +211,7 @@ export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
     failures, urgent, impact: [impact, last],
     refresh() {
       draw()
-      const hasGroups = before.groups.length > 0 || state.rollouts.items.some(group => layerOf(group, ns))
+      const hasGroups = before.groups.length > 0 || isGroupLayer(ns)
       if (hasGroups || isListUnknown || isPreviewUnknown) listInstances() // the review tells only the health of groups
     },
     get isSkipped() { return isSkipped() },

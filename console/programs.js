@@ -1,24 +1,38 @@
 // The instances that use a namespace, and how a change will affect them.
 
-import {quiet, send, ifMissing} from './api.js'
+import {getPolled, ifMissing} from './api.js'
 import {state} from './state.js'
 
 /**
  * Returns the instances that use a namespace (items) and the nodes whose instances could not be
  * listed (unreadNodes). It throws if the request fails.
  */
-async function loadPrograms(ns) {
-  const request = {path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}
-  return (await send(request, quiet).catch(ifMissing(null)))?.body ?? {items: []}
-}
+const loadPrograms = ns =>
+  getPolled(`/namespaces/${ns}/programs`, {limit: 10000, stale: true}).catch(ifMissing({items: []}))
 
 /**
  * Returns the leader's verdicts on the groups of -rolling instances (items), the groups whose
  * API key has lost its access (lockedOut), and its recent rollbacks. An older node has none.
  */
 export async function loadRollouts(query) {
-  const response = await send({path: '/rollouts', query}, quiet).catch(ifMissing(null))
-  return {known: true, items: [], lockedOut: [], rollbacks: [], ...response?.body}
+  const list = await getPolled('/rollouts', query).catch(ifMissing(null))
+  return {known: true, items: [], lockedOut: [], rollbacks: [], ...list,
+    settled: new Map(Object.entries(list?.settled ?? {}))}
+}
+
+/** Returns the rollouts and reports of all namespaces. If brief, settled groups are only counted. */
+export async function loadOverview(brief = true) {
+  try {
+    const [rollouts, {items: reports}] =
+      await Promise.all([loadRollouts({brief}), getPolled('/programs', {brief, limit: 10000, stale: true})])
+    // Only the full list tells whether a failed report is overruled by a settled group.
+    const strays = outside([...rollouts.items, ...rollouts.lockedOut], reports.filter(isRolling))
+    const needsAll = strays.some(({namespace}) => rollouts.settled.has(namespace))
+    return {rollouts: needsAll ? await loadRollouts() : rollouts, reports}
+  } catch (error) {
+    if (brief && error.status === 400) return loadOverview(false) // an older node, during an upgrade
+    throw error
+  }
 }
 
 export const isRolling = ({id}) => /^r[0-9a-f]{12}-/.test(id) // as rollingID in rollout_reports.go
@@ -26,7 +40,14 @@ export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.
 export const layerOf = (group, ns) => group.layers.find(({namespace}) => namespace === ns)
 
 /** Returns the reports of the instances that are in none of the groups. */
-export const outside = (groups, reports) => reports.filter(report => !groups.some(isMemberOf(report)))
+export function outside(groups, reports) {
+  const byActor = Map.groupBy(groups, ({actor}) => actor)
+  return reports.filter(report => !byActor.get(report.actor)?.some(isMemberOf(report)))
+}
+
+/** Reports whether a group used a namespace at the last poll. */
+export const isGroupLayer = ns =>
+  state.rollouts.settled.has(ns) || state.rollouts.items.some(group => layerOf(group, ns))
 
 /**
  * Like loadPrograms, but the result also has the leader's groups, and the instances outside them
@@ -34,7 +55,7 @@ export const outside = (groups, reports) => reports.filter(report => !groups.som
  * whose last reports outlive their API key.
  */
 export async function loadInstances(ns, revision) {
-  const isInUse = state.instances.has(ns) || state.rollouts.items.some(group => layerOf(group, ns)) // even if deleted
+  const isInUse = state.instances.has(ns) || isGroupLayer(ns) // even if deleted
   if (!state.namespaces.has(ns) && !isInUse) return {items: [], groups: [], others: [], lockedOut: []}
   const [list, {items: groups, lockedOut, rollbacks, known, replacedIn}] =
     await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])

@@ -204,6 +204,6 @@ export async function proposalView({args: [text]}, signal) {
   const isRelevant = event => event.proposal === id || ns && affectsRecipients(ns, event)
   await loadLive(signal, isRelevant, load)
   on('failures', listInstances, signal)
-  on('route', pollFailures, signal) // other pages poll only the instances that have failed
+  on('route', pollFailures, signal)
   return {title: 'Proposal ' + id, content: page}
 }

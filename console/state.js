@@ -69,8 +69,8 @@ export const state = {
   /** @type {Proposal[]} */
   proposals: [], // the open ones, oldest first
   failures: [], // the outages, and the failed and paused rollouts; see failures.js
-  rollouts: {known: true, items: [], lockedOut: [], rollbacks: []}, // GET /rollouts
-  instances: new Map(), // their reports by namespace; only failed ones, unless the page shows a status
+  rollouts: {known: true, items: [], lockedOut: [], rollbacks: [], settled: new Map()}, // GET /rollouts?brief
+  instances: new Map(), // GET /programs?brief, by namespace
   namespaces: new Map(), // by name
   /** @type {Route} */
   route: {view: '', ns: '', when: '', key: '', args: [], hash: ''},

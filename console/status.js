@@ -59,10 +59,11 @@ export function statusBadges(all) {
 
 /** Renders the status of a namespace as a link to its applications, or returns null if it has none. */
 export function statusLink(ns) {
-  const {items, lockedOut, rollbacks, known} = state.rollouts
+  const {items, lockedOut, rollbacks, settled, known} = state.rollouts
   const usesLayer = group => layerOf(group, ns)
-  const others = outside(items, state.instances.get(ns) ?? [])
-  const badges = statusBadges({groups: items.filter(usesLayer), lockedOut: lockedOut.filter(usesLayer), others, known})
+  const groups = items.filter(usesLayer), others = outside(groups, state.instances.get(ns) ?? [])
+  if (settled.has(ns)) groups.push({state: 'complete', size: settled.get(ns)})
+  const badges = statusBadges({groups, lockedOut: lockedOut.filter(usesLayer), others, known})
   if (rollbacks.some(({namespace}) => namespace === ns)) badges.push(badge('Earlier rollback', 'warning'))
   if (!badges.length) return null
   const label = `${badges.map(({textContent}) => textContent).join(' ')} in ${ns}`
