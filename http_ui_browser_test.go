@@ -1261,6 +1261,46 @@ func TestConsoleHome(t *testing.T) {
 	}
 }
 
+// recordRequests makes the page append the URL and the status of each request to window.requests.
+func (t *tab) recordRequests() {
+	t.tb.Helper()
+	t.evalString(`(realFetch => {
+		window.requests = []
+		window.fetch = async (url, init) => {
+			const response = await realFetch(url, init)
+			requests.push({url, status: response.status})
+			return response
+		}
+	})(fetch), 0`)
+}
+
+// TestConsoleSecretCount checks that the home page follows what affects a secret, and scans only
+// the namespaces that have changed.
+func TestConsoleSecretCount(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, keepSecretsEncrypted(false)).nodes[0]
+	ops := newIdentity(t).Recipient().String()
+	ana := newIdentity(t).Recipient().String()
+	n.patch(t, namesNamespace, fmt.Sprintf(`{"ops":%q,"ana":%q}`, ops, ana))
+	for _, ns := range []string{"a", "b", "c"} {
+		n.patch(t, ns, fmt.Sprintf(`{%q:%q,"TOKEN":"%s"}`, recipientsKey, ops, quotedSecret(t, ops, label{ns: ns, typ: "string"})))
+	}
+	n.put(t, "a", recipientsKey, ana)
+	p := openBrowser(t).openSignedIn(n, adminKey, "")
+	p.waitText("1", "#attention")
+	p.recordRequests()
+	n.put(t, "b", "TOKEN", "plaintext")
+	p.waitText("2", "#attention")
+	p.waitFor(`requests.filter(r => r.url.includes('/secrets')).every(r => r.url.endsWith('namespaces=b'))`)
+
+	p.visit("#/-/cluster") // changes count while another page is open, too
+	n.put(t, namesNamespace, "...rule/c/ana", ana)
+	p.visit("#/")
+	p.waitText("3", "#attention")
+	n.put(t, "a", recipientsKey, ops)
+	p.waitText("2", "#attention")
+}
+
 // startConsoleCluster is startCluster with KeepSecretsEncrypted, as after "confman init".
 func startConsoleCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	tb.Helper()

@@ -3,14 +3,14 @@
 import {followLink} from './tables.js'
 import {namespacesOf, pollFailures} from './failures.js'
 import {statusLink} from './status.js'
-import {watchSecrets, ignoreOutage} from './store.js'
+import {countSecretsAtRisk, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
 import {state, on, isAdmin, canEditSome, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand} from './format.js'
-import {h, fill, patch, lazy} from './dom.js'
+import {h, fill, patch, lazy, coalesce} from './dom.js'
 
 const {newSetting} = lazy('./actions.js')
 
@@ -31,9 +31,13 @@ export async function homeView(route, signal) {
   })
   const attention = h('span', {id: 'attention', role: 'status'})
   const list = h('div.page', h('div.toolbar', filter, total, h('span.grow'), attention), table.element, system)
-  watchSecrets(signal, ({length}) => patch(attention, length > 0 &&
-    h('a.button.danger', {href: viewHref('secrets')}, icon('lock'),
-      count(length, 'secret needs attention', 'secrets need attention')))).catch(ignoreOutage)
+  const drawAttention = coalesce(async () => {
+    if (signal.aborted) return
+    const atRisk = await countSecretsAtRisk()
+    patch(attention, atRisk > 0 && h('a.button.danger', {href: viewHref('secrets')}, icon('lock'),
+      count(atRisk, 'secret needs attention', 'secrets need attention')))
+  }, 3000)
+  on('route changes reset status', () => drawAttention().catch(ignoreOutage), signal) // status retries
 
   function draw() {
     const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)

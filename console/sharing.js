@@ -4,7 +4,7 @@
 import {noAccess, namespaceHeader} from './tables.js'
 import {readersList} from './readers.js'
 import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
-import {loadLive, loadSecretReport, watchSecrets, needsAttention} from './store.js'
+import {loadLive, loadSecretReport, isAtRisk, isConfigEvent, needsAttention} from './store.js'
 import {get, getAll, getList} from './api.js'
 import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
 import {state, canRead, canWrite, covers, grantsOf, isUnrestrictedAdmin, href, viewHref} from './state.js'
@@ -112,7 +112,9 @@ export async function secretsView(route, signal) {
       recordCell('Problem', secret.findings.map(describeFinding))),
   })
   fill(table.head, ['Key', 'Namespace', 'Problem'].map(name => h('th', name)))
-  await watchSecrets(signal, (secrets, notes) => {
+  await loadLive(signal, isConfigEvent, async () => {
+    const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
+    const secrets = items.filter(isAtRisk)
     const namespaces = new Set(secrets.map(({namespace}) => namespace))
     const has = code => secrets.some(({findings}) => findings.some(finding => finding.code === code))
     table.show(secrets, emptyState('check', 'No secret needs attention'))
@@ -124,7 +126,7 @@ export async function secretsView(route, signal) {
         h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
         codeBlock(`confman reseal '*'`),
       ])
-  })
+  }, 3000) // the node scans every namespace
   const title = 'Secrets that need attention'
   const header = pageHeader({crumbs: [['Settings', href()]], title, description: checklistHint()})
   return {title, content: [header, advice, total, table.element]}

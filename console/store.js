@@ -3,7 +3,7 @@
 
 import {quiet, configPath, send, get, getAll, getList, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
-import {affectsRecipients, rulesKey, recipientsLast} from './services.js'
+import {affectsRecipients, namesNamespace, rulesKey, recipientsLast} from './services.js'
 import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
@@ -116,14 +116,37 @@ export async function loadSecretReport(query, options) {
 /** Reports whether a finding about a secret calls for action. */
 export const needsAttention = ({code}) => code !== 'unchecked'
 
+export const isAtRisk = ({findings}) => findings?.some(needsAttention)
+
 /**
- * Calls show with the secrets that need attention and the node's notes, now and after changes. The
- * node scans every namespace for them, so it is asked at most every few seconds.
+ * How many secrets need attention, by namespace. An event drops the entries that it may outdate:
+ * findings depend only on their own namespace and on confman.names.
+ * @type {Map<string, {count?: number}>}
  */
-export const watchSecrets = (signal, show) => loadLive(signal, isConfigEvent, async () => {
-  const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
-  show(items.filter(({findings}) => findings?.some(needsAttention)), notes)
-}, 3000)
+const secretCounts = new Map()
+on('reset', () => secretCounts.clear())
+on('changes', events => {
+  for (const {namespace, action} of events) {
+    secretCounts.delete(namespace)
+    if (namespace === namesNamespace) secretCounts.clear()
+    if (action !== 'audit.trim') continue // that can only end a finding
+    for (const [ns, {count}] of secretCounts) if (count !== 0) secretCounts.delete(ns)
+  }
+})
+
+/** Counts the secrets that need attention. The node scans only the namespaces that have changed. */
+export const countSecretsAtRisk = coalesce(async () => {
+  const entries = new Map([...state.namespaces.keys()].map(ns => [ns, secretCounts.get(ns) ?? {}]))
+  const outdated = [...entries.keys()].filter(ns => entries.get(ns).count === undefined)
+  if (outdated.length) {
+    for (const ns of outdated) secretCounts.set(ns, entries.get(ns))
+    const namespaces = outdated.join().length < 2000 ? outdated.join() : '*' // proxies limit URLs
+    const {items} = await loadSecretReport({namespaces}, {quiet: true, headers: {'Confman-Min-Revision': revision}})
+    const found = Map.groupBy(items.filter(isAtRisk), ({namespace}) => namespace)
+    for (const ns of outdated) entries.get(ns).count = found.get(ns)?.length ?? 0
+  }
+  return [...entries.values()].reduce((total, {count}) => total + count, 0)
+})
 
 /** Polls the node's health, the cluster's members and the pending reverts. */
 export const pollStatus = coalesce(async () => {
