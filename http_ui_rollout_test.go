@@ -8,7 +8,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // TestConsoleShowsRollout follows a good and a bad change in a tab that has saved neither.
@@ -129,6 +132,8 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 	p.waitGone("Restore the last good settings")
 	p.waitFor(`!$('toast').innerText`)
 	p.visit("#/")
+	n.put(t, "calm", "LEVEL", "1")
+	p.waitText("calm", "[aria-label=Services] tr:last-child")
 	p.waitText("Paused", ".activity")
 	p.waitText("Rollout failed", ".activity")
 }
@@ -226,4 +231,71 @@ func TestConsoleRollbackOnPhone(t *testing.T) {
 	n.put(t, ns, "NAME", "store")
 	p.waitText("2 of 2 instances have passed", ".rollout")
 	p.waitText("An earlier change to LEVEL was rolled back", ".rollout")
+}
+
+// TestConsoleManyServices checks that pages and polls stay small with many groups and API keys.
+func TestConsoleManyServices(t *testing.T) {
+	t.Parallel()
+	const services = 101
+	n := startConsoleCluster(t, 1).nodes[0]
+	common := n.put(t, "common", "LEVEL", "1").Revision
+	var healthy atomic.Int64 // how many of the first services
+	healthy.Store(services)
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	for i := range services {
+		ns := fmt.Sprintf("svc%03d", i)
+		settings := revisions{common, n.put(t, ns, "NAME", ns).Revision}
+		instance := newBenchInstance(n, n.addKey(t, ns, "app", "common", ns), i, []string{"common", ns}, settings)
+		running.Go(func() {
+			for in := instance.in; sleepContext(t.Context(), time.Second); {
+				in.Seq++
+				if int64(i) >= healthy.Load() {
+					in.Health = healthFailing
+				}
+				instance.client.checkIn(t.Context(), in)
+			}
+		})
+	}
+	p := openBrowser(t).openSignedIn(n, adminKey, "#/-/access")
+	waitCount := func(selector, condition string) {
+		t.Helper()
+		p.waitFor(`document.querySelectorAll(` + jsString(selector) + `).length ` + condition)
+	}
+	waitCount("tbody tr", "< 50")
+	p.fill("Filter API keys", "app svc100")
+	waitCount("tbody tr", "=== 1")
+	p.waitText("svc100", "tbody")
+
+	p.visit("#/common")
+	p.pollUntil(`$('status').innerText.includes('101 healthy') && !state.rollouts.items.length`)
+	p.visit("#/-/applications/common")
+	p.recordRequests()
+	p.pollUntil(`new Set(requests.filter(r => r.status === 304).map(r => r.url)).size === 4`) // its own lists, and those of every page
+	const open = ".rollout:not(.folded)"
+	p.waitText("101", "#summary")
+	waitCount(".rollout", "< 50")
+	waitCount(open, "=== 0")
+	p.click("node with common, svc009")
+	p.waitText("svc009", open)
+	p.click("node with common, svc009")
+	waitCount(open, "=== 0")
+	p.fill("Filter applications", "svc099")
+	p.waitText("svc099", open)
+	waitCount(".rollout", "=== 1")
+	p.fill("Filter applications", "svc")
+
+	healthy.Store(services - 1)
+	p.waitText("svc100", open+":first-child")
+	healthy.Store(0)
+	p.waitText("101 failing", "#summary")
+	waitCount(open, "=== 5")
+	p.visit("#/common/LEVEL")
+	p.pollUntil(`state.failures.length === 101`)
+	p.evalString(`query('#failures button').click(), 0`)
+	waitCount(".failure", "=== 5")
+	p.fill("Value", "2")
+	p.review()
+	waitCount("#failed > .callout", "=== 5")
+	waitCount("#impact > .error", "=== 5")
 }

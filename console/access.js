@@ -4,11 +4,11 @@ import {revoke} from './revoke.js'
 import {review} from './review.js'
 import {loadLive} from './store.js'
 import {getList} from './api.js'
-import {button, badge, callout, codeBlock, emptyState, field, pageHeader, recordCell, recordTable, openDialog,
-  cancelButton, submitButton, showError} from './components.js'
+import {button, badge, callout, codeBlock, emptyState, field, filterField, matcher, pagedTable, pageHeader,
+  recordCell, openDialog, cancelButton, submitButton, showError} from './components.js'
 import {state, grantsOf, isUnrestrictedAdmin} from './state.js'
 import {isSystem, matchesPattern, patternsOverlap, namesNamespace} from './services.js'
-import {ago, longDate, mono, runCommand, shellWord} from './format.js'
+import {ago, count, longDate, mono, number, runCommand, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -26,6 +26,10 @@ export function describeAccess(access) {
       role === 'app' && ', and rolls back a change that fails'))
 }
 
+const searchable = key => [
+  key.name, key.principal, key.issuer, key.through, grantsOf(key).map(({role, namespaces}) => [role, namespaces]),
+].join(' ')
+
 const listKeys = (query, signal) => getList('/keys', query, {signal, headers: {'Confman-Include': 'etag'}})
 
 /** @type {import('./router.js').View} */
@@ -35,24 +39,38 @@ export async function accessView(route, signal) {
       describeAccess(state.me))
     return {title: 'Access', content}
   }
-  const rows = h('tbody'), warning = h('div')
+  const filter = filterField('Filter API keys', draw)
+  const total = h('span.muted', {id: 'total', role: 'status'}), warning = h('div')
+  let keys = [], unused = ''
+  const table = pagedTable({
+    kind: 'records', label: 'API keys', growsOnScroll: false,
+    columns: ['API key', 'Role', 'Permissions', 'Last used', 'Expires', h('span.hidden-label', 'Actions')],
+    signatureOf: key => key, // each load replaces every row
+    renderRow: key => keyRow(key, keys, unused),
+  })
+  function draw() {
+    const matches = matcher(filter), shown = keys.filter(key => matches(searchable(key)))
+    table.show(shown, emptyState('search', 'No matching API keys'))
+    fill(total, shown.length < keys.length && `${number(shown.length)} of `, count(keys.length, 'API key'))
+  }
   await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
     const {items, unreadNodes, recordedSince} = await listKeys({}, signal)
-    const unused = unreadNodes ? 'unknown'
+    keys = items
+    unused = unreadNodes ? 'unknown'
       : recordedSince ? 'not since ' + new Date(recordedSince).toLocaleString('en') : 'no use recorded'
-    fill(rows, items.map(key => keyRow(key, items, unused)))
+    draw()
     fill(warning, unreadNodes && callout('warning',
       `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
   })
 
-  const columns = ['API key', 'Role', 'Permissions', 'Last used', 'Expires', h('span.hidden-label', 'Actions')]
   return {title: 'Access', content: [
     pageHeader({
       title: 'Access', description: 'Applications and users authenticate with API keys.',
       actions: button('New API key', () => editKey(), {kind: 'primary', icon: 'plus', id: 'new'}),
     }),
     warning,
-    recordTable('API keys', columns, rows),
+    h('div.toolbar', filter, total),
+    table.element,
     h('section.stack', h('h2', 'Rotation'),
       h('p.muted', 'Use the CLI to rotate an API key. The old one then works for one more hour.'),
       codeBlock('confman key rotate web-server')),

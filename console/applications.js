@@ -5,12 +5,12 @@ import {failureActions, pollFailures, suspectLines} from './failures.js'
 import {statusBadges} from './status.js'
 import {conclusionOf, describeFailing, describeLockOut, describeProgress, failureTone, memberTones, needsAttention,
   plainReason, progressBar, reasonLines, rollbackCallout, stateBadge, toneOf} from './verdict.js'
-import {loadInstances, isMemberOf, layerOf, withDistinctNames} from './programs.js'
+import {loadInstances, isMemberOf, layerOf, outside, withDistinctNames} from './programs.js'
 import {ignoreOutage} from './store.js'
-import {badge, callout, codeBlock, disclosure, emptyState, linkButton, recordCell, recordTable,
-  changeLink} from './components.js'
+import {badge, button, callout, codeBlock, disclosure, emptyState, filterField, linkButton, matcher, pagedList,
+  pagedTable, recordCell, changeLink} from './components.js'
 import {state, on, canRead, viewHref} from './state.js'
-import {ago, clockTime, count, mono, runCommand} from './format.js'
+import {ago, clockTime, count, mono, number, runCommand} from './format.js'
 import {h, patch, renderList, sleep} from './dom.js'
 
 // The label and the tone of each state of a report, with the most urgent first.
@@ -42,13 +42,16 @@ function instanceRow(ns, {name, actor, state, health, isMember, stage, since, un
 
 /** Creates a table of instances, whose rows keep their elements for as long as they do not change. */
 function instanceTable(ns, label) {
-  const rows = h('tbody'), element = recordTable(label, ['Instance', 'State', 'Revision', 'Reason'], rows)
   const signatureOf = ({id, name, actor, state, health, stage, since, until, revision, seen, reason}) =>
     JSON.stringify([id, name, actor, state, health, stage, since, until, revision, seen, reason])
+  const {element, show} = pagedTable({
+    kind: 'records', label, columns: ['Instance', 'State', 'Revision', 'Reason'], growsOnScroll: false,
+    signatureOf, renderRow: program => instanceRow(ns, program),
+  })
   return {
     element,
     show(programs) {
-      renderList(rows, programs, signatureOf, program => instanceRow(ns, program))
+      show(programs)
       element.hidden = !programs.length
     },
   }
@@ -69,18 +72,39 @@ function describeRollout(group, isRolledBack) {
   return 'The restored settings are rolling out.'
 }
 
-/** Renders where the rollout of a group stands. @param {import('./verdict.js').Verdict} group */
-function groupSummary(group, rollbacks, known) {
-  const {state, actor, idPrefix, command, layers, allLayers, failing} = group, isLockedOut = state === 'locked-out'
+const idOf = ({actor, idPrefix}) => `${idPrefix} ${actor}`
+const layerNames = ({layers, allLayers}) => (allLayers ?? layers.map(({namespace}) => namespace)).join(', ')
+
+// The conditions of a group, with the most urgent first. The first that it meets describes it.
+/** @type {{label: string, isMet: (group: any) => any, isCalm?: boolean}[]} */
+const conditions = [
+  {label: 'in an outage', isMet: ({outage}) => outage},
+  {label: 'failed', isMet: ({state}) => state === 'failed'},
+  {label: 'paused', isMet: ({state}) => state === 'paused'},
+  {label: 'locked out', isMet: ({state}) => state === 'locked-out'},
+  {label: 'with failing instances', isMet: ({failing}) => failing},
+  {label: 'rolling out', isMet: ({state}) => state !== 'complete'},
+  {label: 'up to date', isMet: () => true, isCalm: true},
+]
+const conditionOf = group => conditions.find(({isMet}) => isMet(group))
+const byCondition = (a, b) => conditions.indexOf(conditionOf(a)) - conditions.indexOf(conditionOf(b))
+
+const maxOpenCards = 5 // unless the user unfolds more
+
+/** Renders where the rollout of a group stands. fold is the button that folds its card, if any. */
+function groupSummary(group, {rollbacks, known, isOpen, fold}) {
+  const {state, command, layers, allLayers, failing} = group, isLockedOut = state === 'locked-out'
   const isTroubled = !isLockedOut && needsAttention(group), last = rollbacks.findLast(affects(group))
   const isRolledBack = !!last && !isTroubled && !isLockedOut && isLatest(group, last)
   const rollback = last && rollbackCallout(last, isRolledBack, layers.length > 1)
   const badges = statusBadges(isLockedOut ? {lockedOut: [group]} : {groups: [group], known})
-  const layerNames = allLayers ?? layers.map(({namespace}) => namespace)
+  const variables = allLayers && linkButton('Variables', viewHref('variables', allLayers.join()), {kind: 'small'})
+  const heading = h('div.row', fold, h('h2.mono', command),
+    h('span.status', badges, isRolledBack && stateBadge('rolled-back')),
+    h('span.grow'), h('span.hint', layerNames(group)), isOpen && variables)
+  if (!isOpen) return heading
   return [
-    h('div.row', h('h2.mono', command), h('span.status', badges, isRolledBack && stateBadge('rolled-back')),
-      h('span.grow'), h('span.hint', layerNames.join(', ')),
-      allLayers && linkButton('Variables', viewHref('variables', allLayers.join()), {kind: 'small'})),
+    heading,
     isRolledBack && rollback,
     isTroubled ? h('p.conclusion', {class: failureTone(group)}, conclusionOf(group))
       : h('p', {class: !isRolledBack && 'conclusion ' + (toneOf(state) ?? '')}, describeRollout(group, isRolledBack)),
@@ -88,23 +112,41 @@ function groupSummary(group, rollbacks, known) {
     !isRolledBack && suspectLines(group),
     isTroubled && failureActions(group),
     !isRolledBack && [progressBar(group), rollback],
-    disclosure(`${idPrefix} ${actor}`, reasonLines(group)),
+    disclosure(idOf(group), reasonLines(group)),
   ]
 }
 
 /** Creates the card of a group. */
 function groupCard(ns, {actor, command}) {
   const summary = h('div.rollout-summary'), table = instanceTable(ns, `Instances of ${command} with API key ${actor}`)
+  const element = h('section.card.rollout', summary, table.element)
   table.element.classList.remove('card')
-  return {
-    element: h('section.card.rollout', summary, table.element),
-    show(group, programs, rollbacks, known) {
-      const stages = new Map(group.members?.map(({id, state}) => [id, state]))
-      patch(summary, groupSummary(group, rollbacks, known))
-      table.show(programs.filter(program => isMemberOf(program)(group))
-        .map(program => ({...program, isMember: true, stage: stages.get(program.id)})).sort(byName))
-    },
+  let choice // whether the user wants it open
+
+  function show(group, view) {
+    const isOpen = !view.isCrowded || (choice ?? view.unfolded.includes(group))
+    const onclick = () => {
+      choice = !isOpen
+      view.redraw()
+    }
+    const fold = view.isCrowded && button('', onclick, {
+      kind: 'quiet small', icon: 'chevron', 'aria-expanded': String(isOpen),
+      'aria-label': `${command} with ${layerNames(group)}`,
+    })
+    const stages = new Map(group.members?.map(({id, state}) => [id, state]))
+    const members = isOpen ? view.membersOf(group) : []
+    element.classList.toggle('folded', !isOpen)
+    patch(summary, groupSummary(group, {...view, isOpen, fold}))
+    table.show(members.map(program => ({...program, isMember: true, stage: stages.get(program.id)})).sort(byName))
+    return element
   }
+  return {show}
+}
+
+/** Counts groups, which are sorted, by condition. */
+function describeGroups(groups, known) {
+  const tallies = [...Map.groupBy(groups, conditionOf)].map(([{label}, {length}]) => `${number(length)} ${label}`)
+  return [h('b', count(groups.length, 'group')), known && ': ' + tallies.join(', ')]
 }
 
 /** @type {import('./router.js').View} */
@@ -113,12 +155,20 @@ export async function applicationsView(route, signal) {
   if (!canRead(ns)) return noAccess(ns)
   const warning = h('div', {role: 'alert'}), total = h('p.muted.row', {id: 'total', role: 'status'})
   const cards = new Map(), rollouts = h('div.stack', {id: 'rollouts'}), others = instanceTable(ns, 'Applications')
-  const orphan = h('div', {id: 'rollback'})
+  const list = pagedList(rollouts, idOf, group => {
+    if (!cards.has(idOf(group))) cards.set(idOf(group), groupCard(ns, group))
+    return cards.get(idOf(group)).show(group, view)
+  })
+  const filter = filterField('Filter applications', draw), summary = h('p.row', {id: 'summary', role: 'status'})
+  const toolbar = h('div.toolbar', filter, summary), rollback = h('div', {id: 'rollback'})
+  const groupsPart = h('div.stack', rollouts, list.more), othersPart = h('div.stack', total, others.element)
+  const parts = h('div.page'), noMatch = h('div.card', emptyState('search', 'No matching applications'))
   const empty = h('div.card', emptyState('grid', 'No applications are reporting',
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
     codeBlock(runCommand(ns))))
   let instances = {items: [], groups: [], lockedOut: [], rollbacks: [], known: true}
+  let view // what the cards show, apart from their groups
 
   async function load() {
     const next = await loadInstances(ns), {groups, lockedOut, rollbacks} = instances
@@ -134,26 +184,43 @@ export async function applicationsView(route, signal) {
 
   function draw() {
     const groups = [...instances.groups, ...instances.lockedOut.map(group => ({...group, state: 'locked-out'}))]
-    const programs = withDistinctNames(instances.items), idOf = ({actor, idPrefix}) => `${idPrefix} ${actor}`
+    const isCrowded = groups.length > maxOpenCards, {known} = instances
+    if (isCrowded) groups.sort(byCondition)
+    const programs = withDistinctNames(instances.items), byActor = Map.groupBy(programs, ({actor}) => actor)
+    const membersOf = group => byActor.get(group.actor)?.filter(program => isMemberOf(program)(group)) ?? []
     // Those of this namespace are as recent as the verdicts. The others may be in a group's other layers.
     const own = instances.rollbacks ?? []
     const elsewhere = state.rollouts.rollbacks.filter(({namespace}) => namespace !== ns)
     const rollbacks = [...own, ...elsewhere].sort((a, b) => a.revision - b.revision)
-    patch(orphan, !groups.length && own.length > 0 && rollbackCallout(own.at(-1)))
-    for (const group of groups) {
-      if (!cards.has(idOf(group))) cards.set(idOf(group), groupCard(ns, group))
-      cards.get(idOf(group)).show(group, programs, rollbacks, instances.known)
-    }
-    renderList(rollouts, groups, idOf, group => cards.get(idOf(group)).element)
+    const showsAllCards = groups.length > 0 && !isCrowded
+    patch(rollback, !showsAllCards && own.slice(-1).map(last => rollbackCallout(last)))
 
-    const rest = programs.filter(program => !groups.some(isMemberOf(program)))
-      .sort((a, b) => urgency(a) - urgency(b) || byName(a, b))
-    others.show(rest)
+    const matches = matcher(filter)
+    const shown = groups.filter(group => matches([
+      group.command, group.actor, layerNames(group), conditionOf(group).label, membersOf(group).map(({name}) => name),
+    ].join(' ')))
+    const notable = shown.length > maxOpenCards ? shown.filter(group => !conditionOf(group).isCalm) : shown
+    view = {rollbacks, known, isCrowded, membersOf, unfolded: notable.slice(0, maxOpenCards), redraw: draw}
+    for (const group of shown) cards.get(idOf(group))?.show(group, view)
+    list.show(shown)
+    const isKnown = known && !state.health.isSilent
+    patch(summary, isCrowded &&
+      [h('span', describeGroups(groups, isKnown)), h('span.status', statusBadges({...instances, others: []}))])
+
+    const rest = outside(groups, programs).sort((a, b) => urgency(a) - urgency(b) || byName(a, b))
+    const shownRest = rest.filter(({name, actor, state}) => matches(`${name} ${actor} ${state}`))
+    others.show(shownRest)
     patch(total, rest.length > 0 && [
       count(rest.length, groups.length ? 'other instance' : 'instance'),
-      h('span.status', statusBadges({others: rest, known: instances.known})),
+      h('span.status', statusBadges({others: rest, known})),
     ])
-    empty.hidden = groups.length + rest.length > 0
+
+    const present = [shown.length > 0 && groupsPart, shownRest.length > 0 && othersPart].filter(Boolean)
+    const hasOnlyCalmGroups = isCrowded && conditionOf(groups[0]).isCalm
+    if (hasOnlyCalmGroups && rest[0]?.state === 'failed') present.reverse()
+    if (!present.length) present.push(filter.value ? noMatch : empty)
+    renderList(parts, present, part => part, part => part)
+    toolbar.hidden = groups.length + rest.length <= maxOpenCards && !filter.value
   }
 
   async function poll() {
@@ -173,6 +240,6 @@ export async function applicationsView(route, signal) {
   poll()
   return {
     title: 'Applications of ' + ns,
-    content: [h('div', namespaceHeader(route)), warning, orphan, rollouts, total, others.element, empty],
+    content: [h('div', namespaceHeader(route)), warning, rollback, toolbar, parts],
   }
 }

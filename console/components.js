@@ -1,6 +1,6 @@
 import {on, href, viewHref} from './state.js'
 import {isProduction, isSpelledIn} from './services.js'
-import {count} from './format.js'
+import {count, number} from './format.js'
 import {$, h, fill, query, renderList} from './dom.js'
 
 // Outlines on a 16 × 16 grid.
@@ -177,34 +177,53 @@ export function field(label, control, validate) {
 }
 
 /**
- * Creates a table that renders its first rows, and more as the user scrolls. Call show with all
- * items whenever they change. See renderList for signatureOf and renderRow.
+ * Renders the first items of a long list into box, and more when the result's button is clicked.
+ * Call show with all items whenever they change. See renderList for signatureOf and render.
  */
-export function pagedTable({kind, label, signatureOf, renderRow}) {
+export function pagedList(box, signatureOf, render) {
   const pageSize = 100
-  let items = [], limit = Math.ceil(innerHeight / 36) // a long table paints sooner if it starts with one screen
-  const head = h('tr'), body = h('tbody'), fallback = h('div')
-  const table = h('table', {class: kind, 'aria-label': label}, h('thead', head), body)
+  let items = [], limit = Math.ceil(innerHeight / 36) // a long list paints sooner if it starts with one screen
   const more = button('', () => { limit += pageSize; draw() }, {kind: 'quiet more', hidden: true})
-  new IntersectionObserver(([{isIntersecting}]) => isIntersecting && more.click(), {rootMargin: '200px'}).observe(more)
 
   function draw() {
-    renderList(body, items.slice(0, limit), signatureOf, renderRow)
+    renderList(box, items.slice(0, limit), signatureOf, render)
     more.hidden = items.length <= limit
     more.textContent = `Show more (${count(items.length - limit, 'row')} left)`
+  }
+  return {
+    more,
+    show(next) {
+      items = next
+      if (items.length <= pageSize) limit = Math.max(limit, pageSize)
+      draw()
+    },
+  }
+}
+
+/** Creates a table with a pagedList. If it grows on scrolling, what follows it is hard to reach. */
+export function pagedTable({kind, label, signatureOf, renderRow, columns = [], growsOnScroll = true}) {
+  const head = h('tr', columns.map(name => h('th', name))), body = h('tbody'), fallback = h('div')
+  const table = h('table', {class: kind, 'aria-label': label}, h('thead', head), body)
+  const {more, show} = pagedList(body, signatureOf, renderRow)
+  if (growsOnScroll) {
+    new IntersectionObserver(([entry]) => entry.isIntersecting && more.click(), {rootMargin: '200px'}).observe(more)
   }
   return {
     element: h('div.card', table, fallback, more),
     head,
     /** Shows the items, or empty if there are none. */
-    show(next, empty) {
-      items = next
-      if (items.length <= pageSize) limit = Math.max(limit, pageSize)
+    show(items, empty) {
       table.hidden = !items.length
       fill(fallback, !items.length && empty)
-      draw()
+      show(items)
     },
   }
+}
+
+/** Renders the first items and counts the rest, because one cause can affect hundreds of groups. */
+export function firstFew(items, render) {
+  const limit = 5, rest = items.length - limit
+  return [items.slice(0, limit).map(item => render(item)), rest > 0 && h('p.hint', `And ${number(rest)} more.`)]
 }
 
 /**

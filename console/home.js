@@ -42,7 +42,7 @@ export async function homeView(route, signal) {
   function draw() {
     const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)
     const isMatch = ({path, description}) => matches(`${path} ${description}`)
-    const services = outagesFirst(all.filter(({members}) => members.some(isMatch)))
+    const services = failuresFirst(all.filter(({members}) => members.some(isMatch)))
     const others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
     table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
     patch(total, `${count(all.length, 'service')} in ${count(all.flatMap(({members}) => members).length, 'namespace')}`)
@@ -57,12 +57,14 @@ export async function homeView(route, signal) {
   return {title: '', content: [header, body]}
 }
 
-/** Moves up the services that have an outage, and after them those that only share a layer with it. */
-function outagesFirst(services) {
+/** Moves up the services with an outage, then its other layers, then stopped rollouts. */
+function failuresFirst(services) {
   const outages = state.failures.filter(({outage}) => outage)
-  const own = new Set(outages.flatMap(namespacesOf)), layers = new Set(outages.flatMap(({namespaces}) => namespaces))
-  const rank = ({members}) => Math.min(...members.map(({path}) => own.has(path) ? 0 : layers.has(path) ? 1 : 2))
-  return outages.length ? services.toSorted((a, b) => rank(a) - rank(b)) : services
+  const tiers = [
+    outages.flatMap(namespacesOf), outages.flatMap(({namespaces}) => namespaces), state.failures.flatMap(namespacesOf),
+  ].map(paths => new Set(paths))
+  const failing = tiers.flatMap(tier => services.filter(({members}) => members.some(({path}) => tier.has(path))))
+  return [...new Set([...failing, ...services])]
 }
 
 const signatureOf = service => JSON.stringify([service, service.members.map(({path}) => statusLink(path)?.ariaLabel)])

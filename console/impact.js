@@ -7,8 +7,8 @@ import {blamedKeys, changeLines, changesOf, describeFailing, describeLockOut, de
 import {loadInstances, describeImpact, isGroupLayer, isRolling, layerOf, listNames, restarts} from './programs.js'
 import {isAwaited} from './rollout.js'
 import {quiet, send, findNote} from './api.js'
-import {callout, disclosure, revisionLink} from './components.js'
-import {state, canWrite} from './state.js'
+import {callout, disclosure, firstFew, revisionLink} from './components.js'
+import {canWrite} from './state.js'
 import {isSealed} from './services.js'
 import {count} from './format.js'
 import {h, patch, coalesce} from './dom.js'
@@ -179,9 +179,10 @@ export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
     const forecasts = isRecovery ? [] : preview.forecasts // the leader rolls back no rollback
     const forecast = isSkipped() ? describeSkipped(preview) : describeForecast(before, forecasts)
     const reasons = [...forecast.reasons ?? [], ...lockedOut.map(group => `${groupName(group)} is locked out.`)]
+    const failing = groups.filter(group => group.failing)
     patch(impact, h('p.hint', describeImpact(before)),
-      !isUnknown && groups.filter(({failing}) => failing).map(group => h('p.hint.error', describeFailing(group))),
-      lockedOut.map(group => h('p.hint.warning', describeLockOut(group))),
+      !isUnknown && firstFew(failing, group => h('p.hint.error', describeFailing(group))),
+      firstFew(lockedOut, group => h('p.hint.warning', describeLockOut(group))),
       isUnknown ? describeUnknown(before === none) : forecast.line,
       reasons.length > 0 && disclosure('forecast', reasons.map(reason => h('p', reason))))
   }
@@ -192,8 +193,8 @@ export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
     const open = before.groups.filter(group => group.state === 'in-progress' && !isInOutage(group) &&
       group.layers.some(layer => changesOf(layer).length))
     const describe = failure => describeFailure(failure, !isApproval)
-    if (delivers) patch(failures, standing.filter(implicatesChange).map(describe))
-    else if (!isRecovery) patch(failures, standing.map(describe), open.map(describeOpenRollout))
+    if (delivers) patch(failures, firstFew(standing.filter(implicatesChange), describe))
+    else if (!isRecovery) patch(failures, firstFew(standing, describe), firstFew(open, describeOpenRollout))
     drawImpact(isUnknown)
     skip.draw(before, preview, isUnknown)
     skip.element.hidden ||= isProposal()

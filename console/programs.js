@@ -20,7 +20,10 @@ export async function loadRollouts(query) {
     settled: new Map(Object.entries(list?.settled ?? {}))}
 }
 
-/** Returns the rollouts and reports of all namespaces. If brief, settled groups are only counted. */
+/**
+ * Returns the rollouts and reports of all namespaces. If brief, settled groups are only counted.
+ * @returns {Promise<any>}
+ */
 export async function loadOverview(brief = true) {
   try {
     const [rollouts, {items: reports}] =

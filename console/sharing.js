@@ -105,13 +105,13 @@ export async function secretsView(route, signal) {
   const total = h('p.muted', {id: 'total', role: 'status'}), advice = h('div.stack')
   const table = pagedTable({
     kind: 'records', label: 'Secrets that need attention', signatureOf: secret => JSON.stringify(secret),
+    columns: ['Key', 'Namespace', 'Problem'],
     renderRow: secret => h('tr', secretLink(secret),
       recordCell('Namespace', h('a.chip',
         {href: viewHref('sharing', secret.namespace), class: isProduction(secret.namespace) && 'production'},
         secret.namespace)),
       recordCell('Problem', secret.findings.map(describeFinding))),
   })
-  fill(table.head, ['Key', 'Namespace', 'Problem'].map(name => h('th', name)))
   await loadLive(signal, isConfigEvent, async () => {
     const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
     const secrets = items.filter(isAtRisk)

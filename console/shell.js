@@ -5,7 +5,7 @@ import {assess, quorum, isReachable} from './cluster.js'
 import {awaitsUser} from './proposals.js'
 import {failureActions, failureConclusion, namespacesOf, suspectLines} from './failures.js'
 import {failureTone, reasonLines} from './verdict.js'
-import {button, linkButton, icon} from './components.js'
+import {button, linkButton, firstFew, icon} from './components.js'
 import {state, on, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
 import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
@@ -113,7 +113,7 @@ function failureNotice(failures) {
   return h('div', {id: 'failures', class: tone},
     notice(tone, conclusion, button('Details', () => showDetails(!showsDetails),
       {kind: 'small', icon: 'chevron', 'aria-expanded': String(showsDetails)})),
-    showsDetails && h('div.notice-details', failures.map(details)))
+    showsDetails && h('div.notice-details', firstFew(failures, details)))
 }
 
 let beforeSearch = href() // where Escape returns to
