@@ -283,3 +283,20 @@ func TestOneNotePerCause(t *testing.T) {
 	})
 	wantOneNote("status")
 }
+
+// TestFailingCause checks which failing groups share a note.
+func TestFailingCause(t *testing.T) {
+	t.Parallel()
+	trying := []layerVerdict{{Changes: []rolloutChange{{Revision: 7}}}}
+	for _, test := range []struct {
+		command  string
+		layers   []layerVerdict
+		isShared bool
+	}{{"secret/web@shop", trying, true}, {"secret/web@shop", nil, false}, {"node", trying, false}} {
+		a := rolloutVerdict{Command: test.command, Layers: test.layers, FailingReason: "a"}
+		b := rolloutVerdict{Command: test.command, Layers: test.layers, FailingReason: "b"}
+		if got := a.failingCause() == b.failingCause(); got != test.isShared {
+			t.Errorf("%+v: got %t for two reasons", test, got)
+		}
+	}
+}

@@ -60,10 +60,10 @@ export const isGroupLayer = ns =>
 export async function loadInstances(ns, revision) {
   const isInUse = state.instances.has(ns) || isGroupLayer(ns) // even if deleted
   if (!state.namespaces.has(ns) && !isInUse) return {items: [], groups: [], others: [], lockedOut: []}
-  const [list, {items: groups, lockedOut, rollbacks, known, replacedIn}] =
+  const [list, {items: groups, lockedOut, rollbacks, known, replacedIn, rolledBackIn}] =
     await Promise.all([loadPrograms(ns), loadRollouts({namespace: ns, revision})])
   const items = outside(lockedOut, list.items)
-  return {...list, items, groups, lockedOut, rollbacks, known, replacedIn, others: outside(groups, items)}
+  return {...list, items, groups, lockedOut, rollbacks, known, replacedIn, rolledBackIn, others: outside(groups, items)}
 }
 
 export const restarts = ({state}) => state !== 'next-start' // jobs and shells do not

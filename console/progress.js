@@ -82,7 +82,8 @@ function assess({ns, revision, before}, now) {
   const group = failed.find(group => layerOf(group, ns).rolledBackIn > revision) ?? failed[0]
   let failure
   if (group) {
-    const {goodAt, rolledBackIn} = layerOf(group, ns)
+    const {goodAt} = layerOf(group, ns)
+    const rolledBackIn = now.rolledBackIn ?? layerOf(group, ns).rolledBackIn // another group may have caused it
     failure = {
       reason: group.delivery?.reason || group.lastFailure || group.reason,
       rolledBackIn: rolledBackIn > revision && rolledBackIn,
