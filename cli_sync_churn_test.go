@@ -327,6 +327,9 @@ func TestSyncRollingNamesDownWorkload(t *testing.T) {
 		if v.Failing != 1 || !strings.Contains(v.FailingReason, "statefulset/db") {
 			t.Errorf("got %+v, want the workload named", v)
 		}
+		if v.Unproven != 0 {
+			t.Error("the object is counted twice")
+		}
 		if v.Outage || v.State != rolloutInProgress {
 			t.Errorf("got %+v, want no alert", v)
 		}

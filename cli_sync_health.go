@@ -14,7 +14,7 @@ import (
 const syncProbation = 2 * defaultProgressDeadline / deadlineProbations
 
 // restartGrace is how long a workload may have no ready pod during a trial, before sync reports that.
-const restartGrace = 15 * time.Second
+const restartGrace = 10 * time.Second
 
 // publish reports the state of an object. See groupLink.publish for endsTurn.
 func (s *syncer) publish(o *syncedObject, endsTurn bool) {
