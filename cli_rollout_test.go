@@ -220,8 +220,8 @@ func TestWaitNamesEarlierChange(t *testing.T) {
 	}
 }
 
-// TestOneNotePerCause checks that the CLI counts the groups that have failed with one change or have
-// lost one API key, and that -wait knows of a rollback which none of them has caused.
+// TestOneNotePerCause checks that the CLI counts the groups that have failed with one change or
+// have lost one API key, and that -wait knows of a rollback which none of them has caused.
 func TestOneNotePerCause(t *testing.T) {
 	t.Parallel()
 	const groups = 13

@@ -338,8 +338,8 @@ func TestUnshareAmongMany(t *testing.T) {
 	}
 }
 
-// TestUnshareNeedsHistory has a secret that only the history of its list links to the leaver. Neither
-// a node that lags nor a rule that is not in force may hide that.
+// TestUnshareNeedsHistory has a secret that only the history of its list links to the leaver.
+// Neither a node that lags nor a rule that is not in force may hide that.
 func TestUnshareNeedsHistory(t *testing.T) {
 	t.Parallel()
 	ana := newIdentity(t).Recipient().String()

@@ -239,7 +239,8 @@ func TestSyncRollingUnreadyStatefulSet(t *testing.T) {
 		})
 	}
 
-	// Before that probe has begun, the user decides. The simulated kubelet starts only the container app.
+	// Before that probe has begun, the user decides. The simulated kubelet starts only the
+	// container app.
 	groupTest(t, []string{dbPath}, func(w *groupWorld) {
 		w.scale(dbPath, 2)
 		w.put(dbPath, `spec: {template: {spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}]}, {name: main, startupProbe: {}}]}}}`)
@@ -249,7 +250,8 @@ func TestSyncRollingUnreadyStatefulSet(t *testing.T) {
 		w.wantEvictions(0)
 	})
 
-	// The Deployment cannot tell which of two changes is bad, and the database has only the good one.
+	// The Deployment cannot tell which of two changes is bad, and the database has only the good
+	// one.
 	groupsTest(t, twoObjects, []string{webPath, dbPath}, func(w *groupWorld) {
 		w.put(dbPath, `spec: {progressDeadlineSeconds: null, template: {spec: {containers: [{name: app, envFrom: [{secretRef: {name: web}}]}]}}}`)
 		w.scale(dbPath, 1)
@@ -283,7 +285,8 @@ func TestSyncRollingUnreadyStatefulSet(t *testing.T) {
 	})
 }
 
-// TestSyncRollingOverrideOfUnusedKey checks that -now deletes ready pods only for a key that they read.
+// TestSyncRollingOverrideOfUnusedKey checks that -now deletes ready pods only for a key that they
+// read.
 func TestSyncRollingOverrideOfUnusedKey(t *testing.T) {
 	t.Parallel()
 	for _, spec := range []string{
@@ -308,8 +311,8 @@ func TestSyncRollingOverrideOfUnusedKey(t *testing.T) {
 	}
 }
 
-// TestSyncRollingNamesDownWorkload checks that the verdict names a workload without a ready pod long
-// before its deadline, but not for an ordinary restart, and raises no alert.
+// TestSyncRollingNamesDownWorkload checks that the verdict names a workload without a ready pod
+// long before its deadline, but not for an ordinary restart, and raises no alert.
 func TestSyncRollingNamesDownWorkload(t *testing.T) {
 	t.Parallel()
 	groupTest(t, []string{dbPath}, func(w *groupWorld) {
@@ -336,8 +339,8 @@ func TestSyncRollingNamesDownWorkload(t *testing.T) {
 	})
 }
 
-// TestSyncRollingOverrideWithMissingPods deletes the pods of a StatefulSet, which recreates each only once
-// the one before it is ready.
+// TestSyncRollingOverrideWithMissingPods deletes the pods of a StatefulSet, which recreates each
+// only once the one before it is ready.
 func TestSyncRollingOverrideWithMissingPods(t *testing.T) {
 	t.Parallel()
 	duringOutage := func(play func(w *groupWorld)) {
@@ -385,7 +388,8 @@ func (w *groupWorld) spendUntilNews() {
 	}
 }
 
-// A syncSchedule is one round of TestSyncRollingRandomSchedules, with what has really happened in it.
+// A syncSchedule is one round of TestSyncRollingRandomSchedules, with what has really happened in
+// it.
 type syncSchedule struct {
 	*groupWorld
 	random *rand.Rand
@@ -455,7 +459,8 @@ func (s *syncSchedule) churn() {
 func (s *syncSchedule) act(i int) {
 	g := pickOne(s.random, s.all...)
 	isShopSettled := g.leader.isRebuilt && g.leader.Good[shopLayer] == g.stored[shopLayer]
-	// Two losses are a rejection, and a new process cannot tell which running pods have a bad value.
+	// Two losses are a rejection, and a new process cannot tell which running pods have a bad
+	// value.
 	mayKill := !s.isKilled && s.bad != "hang"
 	switch action := s.random.IntN(7); {
 	case action < 2 && s.bad != "":

@@ -1,5 +1,6 @@
-// This file holds the two reasons for which "confman sync -rolling" deletes a pod: it lacks a write with
-// -now, or it blocks a StatefulSet with rejected data. Otherwise only the controllers replace pods.
+// This file holds the two reasons for which "confman sync -rolling" deletes a pod: it lacks a write
+// with -now, or it blocks a StatefulSet with rejected data. Otherwise only the controllers replace
+// pods.
 
 package main
 
@@ -9,8 +10,8 @@ import (
 	"time"
 )
 
-// evict deletes the pods that lack the data of an override, because a rolling update waits for each new
-// pod to become ready.
+// evict deletes the pods that lack the data of an override, because a rolling update waits for each
+// new pod to become ready.
 func (p *syncPass) evict(ctx context.Context, o *syncedObject) {
 	o.member.evictRefusal = ""
 	if o.isPending() || o.isWithheld() {
@@ -36,7 +37,8 @@ func (p *syncPass) evict(ctx context.Context, o *syncedObject) {
 	}
 }
 
-// keepsReadyPods reports whether an override leaves the ready pods of a workload to its rolling update.
+// keepsReadyPods reports whether an override leaves the ready pods of a workload to its rolling
+// update.
 func (w *syncedWorkload) keepsReadyPods(o *syncedObject) bool {
 	mayHoldQuorum := w.kind == kubeStatefulSet
 	mayCrash := o.member.hasCrashed || o.member.isResumed // a new process cannot tell
@@ -62,11 +64,11 @@ func (p *syncPass) noteDeleteError(ctx context.Context, o *syncedObject, err err
 	return status.reason
 }
 
-// deleteRejected deletes the pods that keep a StatefulSet from returning to an object's restored data.
-// That happens once, because their replacements cannot read the rejected data.
+// deleteRejected deletes the pods that keep a StatefulSet from returning to an object's restored
+// data. That happens once, because their replacements cannot read the rejected data.
 //
-// A restore alone does not show that the change is bad, and the pod may be a database that is merely
-// slow. So the pod must have failed itself, unless it surely has a change that is at fault.
+// A restore alone does not show that the change is bad, and the pod may be a database that is
+// merely slow. So the pod must have failed itself, unless it surely has a change that is at fault.
 func (p *syncPass) deleteRejected(ctx context.Context, o *syncedObject) {
 	for _, pod := range p.blockingPods(o) {
 		w := pod.owner
@@ -97,8 +99,8 @@ func (s *syncer) blockingPods(o *syncedObject) (pods []*syncedPod) {
 	return pods
 }
 
-// isBlockedBy reports whether a pod of a StatefulSet runs unready with data that an object with -rolling
-// has rejected. By default, the controller never replaces such a pod.
+// isBlockedBy reports whether a pod of a StatefulSet runs unready with data that an object with
+// -rolling has rejected. By default, the controller never replaces such a pod.
 func (w *syncedWorkload) isBlockedBy(p *syncedPod, o *syncedObject) bool {
 	isRestored := o.member != nil && o.change.rejected != ""
 	isAwaited := w.kind == kubeStatefulSet && w.replaces(p) && !p.isReady()
@@ -118,16 +120,16 @@ func (w *syncedWorkload) keepsRejectedData(p *syncedPod) bool {
 	return false
 }
 
-// wasStartingWithin reports whether a container has recently been in the time that its startup probe
-// allows it. If that runs out, the kubelet restarts it.
+// wasStartingWithin reports whether a container has recently been in the time that its startup
+// probe allows it. If that runs out, the kubelet restarts it.
 func (p *syncedPod) wasStartingWithin(d time.Duration) bool {
 	return slices.ContainsFunc(p.containers, func(c *syncedContainer) bool {
 		return time.Since(c.startingAt) < d && !c.keepsCrashing()
 	})
 }
 
-// isBeforeStartupProbe reports whether a container with such a probe still waits for an init container.
-// Nothing limits that time, so only a person can tell whether the pod is slow or stuck.
+// isBeforeStartupProbe reports whether a container with such a probe still waits for an init
+// container. Nothing limits that time, so only a person can tell whether the pod is slow or stuck.
 func (p *syncedPod) isBeforeStartupProbe() bool {
 	return slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.spec.StartupProbe != nil && !c.hasStarted() })
 }

@@ -13,7 +13,8 @@ import (
 // syncProbation makes the leader's deadline twice the default one of a Deployment.
 const syncProbation = 2 * defaultProgressDeadline / deadlineProbations
 
-// restartGrace is how long a workload may have no ready pod during a trial, before sync reports that.
+// restartGrace is how long a workload may have no ready pod during a trial, before sync reports
+// that.
 const restartGrace = 10 * time.Second
 
 // publish reports the state of an object. See groupLink.publish for endsTurn.
@@ -90,7 +91,8 @@ func (s *syncer) noteWithheld(o *syncedObject, status *instanceStatus) {
 	for _, failure := range o.failures {
 		status.Details = append(status.Details, singleLine(failure, 200))
 	}
-	// After the rollback, sync no longer knows which data was rejected, so deleteRejected comes first.
+	// After the rollback, sync no longer knows which data was rejected, so deleteRejected comes
+	// first.
 	isConvicted := o.change.verdict.isAtFault() && s.blockingPods(o) == nil
 	switch {
 	case o.failures != nil || o.change.refused != "":
@@ -163,8 +165,9 @@ func (s *syncer) obstacleToOverride(o *syncedObject) string {
 	return obstacle
 }
 
-// deliveryOf reports whether the started pods that sync can replace have stayed up with an object's latest
-// data, ready or not. It also returns what keeps those or any missing pods from that, if anything does.
+// deliveryOf reports whether the started pods that sync can replace have stayed up with an object's
+// latest data, ready or not. It also returns what keeps those or any missing pods from that, if
+// anything does.
 func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string) {
 	var failure string
 	if o.status.state == stateFailed {
@@ -234,7 +237,8 @@ func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 	return !isUntried && !s.isDraining(w, o)
 }
 
-// lacksPods reports whether a pod has yet to be created, or one that the workload needs has yet to start.
+// lacksPods reports whether a pod has yet to be created, or one that the workload needs has yet to
+// start.
 func (w *syncedWorkload) lacksPods() bool {
 	if !w.canTry() {
 		return false

@@ -22,7 +22,8 @@ import (
 // kubeletLag is how long a kubelet may take to report a start.
 const kubeletLag = 3 * time.Second
 
-// crashesExpireAfter is how long a container must be ready, before its earlier crashes stop counting.
+// crashesExpireAfter is how long a container must be ready, before its earlier crashes stop
+// counting.
 const crashesExpireAfter = 5 * time.Minute
 
 // version identifies the object's data. The UID is the key, so that someone who may read only

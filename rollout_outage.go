@@ -106,8 +106,8 @@ func isOutOfService(m *groupMember) bool {
 	return (isFailing(m) || isRetrying) && !m.Serving
 }
 
-// isReportedFailing is like isFailing, but includes an object that has named a workload without a ready
-// pod. Its verdict can take ten minutes, and no decision or alert comes before that.
+// isReportedFailing is like isFailing, but includes an object that has named a workload without a
+// ready pod. Its verdict can take ten minutes, and no decision or alert comes before that.
 func isReportedFailing(m *groupMember) bool {
 	hasDownWorkload := m.IsObject && !m.Serving && m.Reason != ""
 	return isFailing(m) || hasDownWorkload

@@ -152,8 +152,8 @@ func TestOverrideReach(t *testing.T) {
 	}
 }
 
-// TestOverrideBesideOutage checks that a group which is down refuses an override only while no other
-// group of the layer is up.
+// TestOverrideBesideOutage checks that a group which is down refuses an override only while no
+// other group of the layer is up.
 func TestOverrideBesideOutage(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
