@@ -158,6 +158,17 @@ func TestSyncRollingPendingPods(t *testing.T) {
 		}
 	})
 
+	// The status of a workload can still count the pod that a pending one has replaced.
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		w.scale(dbPath, 2)
+		w.capacity = 1
+		w.write(shopLayer, "A", "2")
+		w.spend(time.Minute)
+		w.put(dbPath, "status: {availableReplicas: 2}")
+		w.pass()
+		w.wantState("starting")
+	})
+
 	// A rollback does not need an available workload.
 	groupTest(t, []string{webPath}, func(w *groupWorld) {
 		w.scale(webPath, 2)

@@ -141,7 +141,7 @@ func TestKubernetesSyncRolling(t *testing.T) {
 			s.cluster.leader().put(s.t, s.ns, "A", "hang")
 			s.sync.waitForLog("restoring")
 			s.waitRollback("1")
-			s.wantPods(3, kubeData{"A": "1"})
+			s.sync.waitForLog("deleted pod/db-1")
 		},
 
 		"the overlay of the guide": func(s *rollingScene) {

@@ -505,6 +505,7 @@ func TestKubernetesSync(t *testing.T) {
 			s.send("PATCH", "deployment/web", "spec: {replicas: 8}")
 			s.waitStarts(7, "hang")
 			s.change(0, upToDate, "set A=1")
+			kubectl(s.t, "-n", s.ns, "rollout", "status", "--timeout=2m", "deployment/web") // a pod may be pending
 			s.wantPods(8, one)
 		},
 
