@@ -72,6 +72,41 @@ func TestSyncRollingChurn(t *testing.T) {
 	}
 }
 
+// TestSyncRollingKillDuringRestore checks that a new process does not hold the crashes of a change
+// against the last good settings. A pod that has waited for a node has the mark of those, although
+// it has read the change.
+func TestSyncRollingKillDuringRestore(t *testing.T) {
+	t.Parallel()
+	for delay := time.Duration(0); delay < 30*time.Second; delay += 4 * time.Second {
+		groupTest(t, []string{dbPath}, func(w *groupWorld) {
+			w.spend(time.Minute)
+			w.fullUntil = time.Now().Add(20 * time.Second)
+			w.remove(w.podsOf(dbPath)[0])
+			w.spend(5 * time.Second)
+			w.write(shopLayer, "A", "crash")
+			w.await("a restore", func() bool { return w.change.rejected != "" })
+			w.spend(delay)
+			w.startProcess()
+			w.wantRollback()
+		})
+	}
+}
+
+// TestSyncRollingKillDuringTrial checks that a container which restarts with the last good settings,
+// just after a new process has restored them, is no witness for the change that it had before.
+func TestSyncRollingKillDuringTrial(t *testing.T) {
+	t.Parallel()
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		w.scale(dbPath, 2)
+		w.write(shopLayer, "A", "crash")
+		w.spend(18 * time.Second) // until 3 s before the third start
+		w.fullUntil = time.Now().Add(3 * time.Minute)
+		w.remove(w.podsOf(dbPath)[0])
+		w.startProcess()
+		w.wantRollback()
+	})
+}
+
 // TestSyncRollingUnrelatedTrouble checks which other failures speak for a change.
 func TestSyncRollingUnrelatedTrouble(t *testing.T) {
 	t.Parallel()

@@ -250,14 +250,23 @@ func (s *syncer) observe(objects []*syncedObject) {
 				if c.run.number == 0 || c.run.read[o] != nil || p.Spec.references(o.object, c.spec) == nil {
 					continue
 				}
-				if began := o.history.first.from; c.run.from.Before(began) || !c.run.to.After(began) {
-					c.run.read[o] = p.earlierData(o)
-				} else {
-					c.run.read[o] = o.history.between(c.run.from, c.run.to)
-				}
+				c.run.read[o] = p.dataAtStart(o, c.run)
 			}
 		}
 	}
+}
+
+// dataAtStart returns what a run may have read from an object. If it may be older than this
+// process, earlierData takes the place of the first period.
+func (p *syncedPod) dataAtStart(o *syncedObject, run containerRun) []*dataPeriod {
+	first := o.history.first
+	periods := o.history.between(run.from, run.to)
+	mayBeOlder := run.from.Before(first.from) || !run.to.After(first.from)
+	if !mayBeOlder {
+		return periods
+	}
+	later := slices.DeleteFunc(periods, func(period *dataPeriod) bool { return period == first })
+	return append(p.earlierData(o), later...)
 }
 
 // earlierData returns what a pod that is older than this process has read. The only evidence is in
