@@ -310,6 +310,8 @@ type fakePod struct {
 	container *fakeContainer
 	deleted   time.Time
 	isSick    bool // for a reason of its own
+
+	startedLate bool // its container last started after its workload had got another template
 }
 
 type fakeWorkload struct {
@@ -382,7 +384,11 @@ func (c *fakeCluster) tick() {
 		hasNode := fits && !time.Now().Before(c.fullUntil)
 		if hasNode || p.container.starts > 0 {
 			wasReady := p.container.ready
+			starts := p.container.starts
 			p.container.step(p.template.Spec, c.api.data, c.outage)
+			if p.container.starts > starts {
+				p.startedLate = c.isOutdated(p)
+			}
 			isWarm := wasReady || time.Since(p.container.since) >= c.warmUp
 			p.container.ready = p.container.ready && isWarm
 			p.container.started = p.container.running && time.Since(p.container.since) >= c.warmUp/2
@@ -398,6 +404,15 @@ func (c *fakeCluster) tick() {
 			c.control(c.decode(kind, path))
 		}
 	}
+}
+
+// isOutdated reports whether a pod belongs to a workload that has another template.
+func (c *fakeCluster) isOutdated(p *fakePod) bool {
+	w := c.decoded[p.owner]
+	if w == nil || c.api.objects[p.owner] == nil {
+		return false
+	}
+	return c.decode(w.kind, p.owner).template.id != p.template.id
 }
 
 // decode returns a workload as it is now.
