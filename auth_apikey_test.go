@@ -489,6 +489,8 @@ func TestExpiredKeyMetric(t *testing.T) {
 	token := func(groups string) string {
 		return f.provider.sign(`{"sub": "1", "groups": `+groups+`}`, "aud", f.baseURL)
 	}
+	expiredToken := f.provider.sign(`{"sub": "1"}`, "aud", f.baseURL, "exp", time.Now().Add(-time.Hour).Unix())
+	forgedToken := expiredToken[:strings.LastIndex(expiredToken, ".")] + ".AAAA"
 	count := func() int {
 		values, _ := metricsOf(t, n)
 		total, err := strconv.Atoi(values["confman_expired_api_key_requests_total"])
@@ -507,6 +509,8 @@ func TestExpiredKeyMetric(t *testing.T) {
 		{"token of an expired API key", token(`["job"]`), http.StatusForbidden, 1},
 		{"token with another API key", token(`["job", "dev"]`), http.StatusOK, 0},
 		{"token with an API key for another namespace", token(`["job", "ops"]`), http.StatusForbidden, 1},
+		{"expired token", expiredToken, http.StatusUnauthorized, 1},
+		{"expired token with a wrong signature", forgedToken, http.StatusUnauthorized, 0},
 		{"token without an API key", token(`["none"]`), http.StatusForbidden, 0},
 	} {
 		before := count()

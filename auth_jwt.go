@@ -83,7 +83,8 @@ type verifiedToken struct {
 
 // verifyJWT validates a token's signature, lifetime, audience and the claims that its issuer's
 // configuration requires. It returns errUnauthorized for an invalid token, and errUnavailable if
-// the signature cannot be checked because the JWKS is unavailable.
+// the signature cannot be checked because the JWKS is unavailable. With an error, it returns the
+// token only if that has a valid signature and has expired, so that the log can name its owner.
 func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, error) {
 	if len(s.all) == 0 {
 		return nil, errUnauthorized.errorf("this cluster does not accept JWTs; configure Auth.Issuers or use an API key")
@@ -129,6 +130,11 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 	}
 
 	expiry, err := claims.checkTimes(time.Now())
+	hasExpired := claims["exp"] != nil && time.Now().After(expiry)
+	if err != nil && hasExpired {
+		claims.dropUntrustedEmail(signers[0].issuerConfig)
+		return &verifiedToken{signers[0], claims, expiry}, err
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -268,7 +268,7 @@ func (c *request) observe(err error) {
 	if err != nil && c.isWrite() && !c.isCheckIn() && asProblem(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
-	if c.caller.hasExpiredKey && isRefusal(err) {
+	if c.caller.hasExpired && isRefusal(err) {
 		expiredKeyUses.Inc()
 	}
 

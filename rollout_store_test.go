@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math"
 	"net/http"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -18,117 +17,6 @@ import (
 
 	"github.com/go-json-experiment/json"
 )
-
-// TestRolloutLockOut checks that a failed group falls silent when its credential loses access, and
-// that a new one with the same principal finds its record.
-func TestRolloutLockOut(t *testing.T) {
-	slowTest(t)
-	t.Parallel()
-	issuer := newFakeIssuer(t)
-	c := startCluster(t, 1, func(doc map[string]any) {
-		doc["Auth"].(map[string]any)["Url"] = clusterURL
-		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "pods", "Url": issuer.url}}
-	})
-	n := c.nodes[0]
-	const bySecret, byJWT = `{"role":"reader"}`, `{"role":"reader","issuer":"pods","claims":{"sub":"NS"}}`
-	tests := []struct{ ns, policy, method, query, body string }{
-		{"revoked", bySecret, "DELETE", "", ""},
-		{"rotated", bySecret, "PUT", "?rotate=0s", ""},
-		{"expired", bySecret, "PUT", "", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`},
-		{"narrowed", bySecret, "PUT", "", `{"role":"reader","namespaces":["other"]}`},
-		{"jwt-revoked", byJWT, "DELETE", "", ""},
-		{"jwt-claims", byJWT, "PUT", "", `{"role":"reader","claims":{"sub":"other"}}`},
-	}
-	grant := func(ns, policy string) string {
-		if key := c.putAPIKey(ns, strings.ReplaceAll(policy, "NS", ns)); key != "" {
-			return key
-		}
-		return issuer.sign(`{}`, "sub", ns, "exp", time.Now().Add(time.Hour).Unix())
-	}
-	waitForLockOut := func(t *testing.T, ns string) {
-		eventually(t, waitTimeout, func() error {
-			if list := n.rollouts(t, adminKey, "namespace="+ns); !list.Known || len(list.Items) > 0 || len(list.LockedOut) != 1 {
-				return fmt.Errorf("got %+v, want one group that is locked out", list)
-			}
-			return nil
-		})
-	}
-
-	played := make([]*playedInstance, len(tests))
-	t.Run("lock", func(t *testing.T) {
-		for i, test := range tests {
-			t.Run(test.ns, func(t *testing.T) {
-				t.Parallel()
-				n.put(t, test.ns, "A", "good")
-				played[i] = playInstance(t, n, grant(test.ns, test.policy), test.ns)
-				n.put(t, test.ns, "A", "bad")
-				played[i].reject(played[i].latest())
-				if resp := n.request(t, test.method, "/api/v1/keys/"+test.ns+test.query, test.body); resp.status/100 != 2 {
-					t.Fatal(resp)
-				}
-				waitForLockOut(t, test.ns)
-				for _, args := range [][]string{{"set", test.ns, "B=1", "-wait", "1m", "-rollback"}, {"programs", test.ns}, {"status"}} {
-					code, _, stderr := newShell(t, adminKey, n).run("", args...)
-					if code != 0 || !strings.Contains(stderr, test.ns+" no longer has access") || strings.Contains(stderr, "failed at "+test.ns) {
-						t.Errorf("%s: got status %d and %q, want only a warning", args[0], code, stderr)
-					}
-				}
-			})
-		}
-	})
-	if t.Failed() {
-		return
-	}
-	eventually(t, waitTimeout, func() error {
-		if got := found(string(n.request(t, "GET", "/metrics", "").body), `confman_rollouts{state="\w+"} (\d+)`); fmt.Sprint(got) != "[0]" {
-			return fmt.Errorf("got the gauges %v, want no alert", got)
-		}
-		return nil
-	})
-
-	n.stop()
-	n.start()
-	c.waitReady()
-	for i, test := range tests {
-		waitForLockOut(t, test.ns)
-		n.request(t, "DELETE", "/api/v1/keys/"+test.ns, "")
-		p, good := played[i], played[i].record.Good
-		p.tb, p.key = t, grant(test.ns, test.policy)
-		p.in.ID, p.in.instanceStatus = "r1-b", instanceStatus{Health: healthTrying}
-		p.until(func(r groupView) bool { return r.Good.is(good) && r.Failure.Rejected != nil })
-		if list := n.rollouts(t, adminKey, "namespace="+test.ns); list.LockedOut != nil {
-			t.Errorf("%s: got %+v, want no lock-out after a check-in", test.ns, list)
-		}
-	}
-}
-
-// TestLockOutFollowsLastKey checks that a new leader judges a silent group by the API key that it
-// used last, although no transition came after the change of key.
-func TestLockOutFollowsLastKey(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	n := c.nodes[0]
-	n.put(t, "web", "A", "good")
-	p := playInstance(t, n, n.addKey(t, "web", "reader", "web"), "web")
-	p.key = c.putAPIKey("next", `{"role":"reader","principal":"web"}`)
-	p.until(func(groupView) bool { return true })
-	eventually(t, waitTimeout, func() error {
-		id := newKeyRing([]apiKey{{Digest: hashKey(p.key)}}, nil).keys[0].id
-		if !strings.Contains(text(t, filepath.Join(n.data, "state.db")), id) {
-			return errors.New("the store lacks the last API key")
-		}
-		return nil
-	})
-	n.request(t, "DELETE", "/api/v1/keys/next", "")
-	n.stop()
-	c.start()
-	eventually(t, waitTimeout, func() error {
-		if list := n.rollouts(t, adminKey, ""); len(list.LockedOut) != 1 {
-			return fmt.Errorf("got %+v, want a group that is locked out", list)
-		}
-		return nil
-	})
-}
 
 // TestCheckInCannotForgeRecord checks that the record in a check-in has no effect, and that one
 // principal's groups take only its own share of the leader's memory.

@@ -67,7 +67,9 @@ function assess({ns, revision, before}, now) {
   const isUnaffected = item => isAwaited(item) && item.unaffectedSince < revision && revision <= item.seen
   const unaffected = Math.min(now.items.filter(isUnaffected).length, updated)
   const failing = sum(now.groups, ({delivery}) => delivery?.failing ?? 0)
+  const expired = now.lockedOut.filter(group => group.lacksChange).map(({command}) => ({name: command}))
   const progress = [
+    expired.length > 0 && `Not updated, because a credential has expired: ${listNames(expired)}`,
     total > 0 && `${updated - unaffected} of ${count(total, 'instance')} updated`,
     unaffected > 0 && `${unaffected} unaffected, as when a later layer overrides the change`,
     failing > 0 && `${failing} failing`,
@@ -162,7 +164,8 @@ let newest // the revision whose progress the toast shows
 export async function trackRollout(change) {
   const {ns, revision, before, summary} = change
   newest = revision
-  if (!before.groups.length && !before.others.some(isAwaited)) return
+  const hasGroups = before.groups.length > 0 || before.lockedOut.some(group => group.expired)
+  if (!hasGroups && !before.others.some(isAwaited)) return
   let reported, wasGone = 0, graceStart = Date.now(), finishedAt = 0
   const report = text => {
     if (newest === revision && text !== reported) toast(summary, '. ', text)

@@ -29,6 +29,7 @@ import {h} from './dom.js'
  * @property {boolean} [hiddenChanges]  whether a layer that the user cannot read has changed
  * @property {string[]} [allLayers]     omitted if the user cannot read one of them
  * @property {boolean} [outage]         whether the group is down, or no member passes its probe
+ * @property {boolean} [expired]        whether it is locked out because its credential has expired
  * @property {string} [idPrefix]
  * @property {number} [size]
  * @property {number} [failing]         how many members fail their probe
@@ -190,5 +191,6 @@ export const rollbackCallout = ({namespace, revision, time, reason, keys}, isLat
     `, because ${plainReason(reason)}.`))
 
 /** @param {Verdict} verdict */
-export const describeLockOut = ({command}) =>
-  `The instances of ${command} no longer have access, and may still run old settings.`
+export const describeLockOut = ({command, expired}) => expired
+  ? `The credential of ${command} has expired, so its instances may still run old settings.`
+  : `The instances of ${command} no longer have access, and may still run old settings.`

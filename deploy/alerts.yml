@@ -117,8 +117,8 @@ groups:
         expr: sum by (job) (increase(confman_expired_api_key_requests_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} is refusing a client whose API key has expired."
-          description: "The client gets no changes, and cannot start again. Find its principal in the logs, and extend the API key with confman key set NAME -expires 90d."
+          summary: "{{ $labels.job }} is refusing a client whose API key or JWT has expired."
+          description: "The client gets no changes, and cannot start again. Find its principal in the logs. Renew its JWT, or extend its API key with confman key set NAME -expires 90d."
       - alert: ConfmanClockSkew
         expr: max by (job, peer) (abs(confman_clock_skew_seconds)) > 60
         for: 1m

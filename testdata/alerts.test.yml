@@ -123,8 +123,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: confman, severity: warning}
             exp_annotations:
-              summary: "confman is refusing a client whose API key has expired."
-              description: "The client gets no changes, and cannot start again. Find its principal in the logs, and extend the API key with confman key set NAME -expires 90d."
+              summary: "confman is refusing a client whose API key or JWT has expired."
+              description: "The client gets no changes, and cannot start again. Find its principal in the logs. Renew its JWT, or extend its API key with confman key set NAME -expires 90d."
       - alertname: ConfmanLogLinesDropped
         eval_time: 30m
         exp_alerts:
