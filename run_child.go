@@ -22,6 +22,7 @@ type child struct {
 	exited      chan struct{} // closed when the process has exited
 	exitedAt    time.Time     // set before that
 	sharesGroup bool          // it is in the supervisor's process group
+	suSessions  []int         // on Linux, those that su or runuser has started for it; see descendants
 }
 
 // newCommand returns a command that inherits the standard streams and the environment, plus env.
@@ -118,6 +119,9 @@ func startChild(cmd *exec.Cmd, stopSignal syscall.Signal) (*child, error) {
 }
 
 func (c *child) pid() int { return c.cmd.Process.Pid }
+
+// noteSessions updates suSessions.
+func (c *child) noteSessions() { c.descendants(nil) }
 
 // exitError returns a signalError or an exitStatus, or nil if the child exited successfully.
 func (c *child) exitError() error {

@@ -19,9 +19,9 @@ func setProcAttr(cmd *exec.Cmd, newGroup bool) {
 }
 
 // descendants returns the child's process group as a negative PID, unless the group is empty.
-func descendants(child int, _ []int) []int {
-	if child != 0 && signalProcess(-child, 0) == nil {
-		return []int{-child}
+func (c *child) descendants([]int) []int {
+	if c.cmd != nil && signalProcess(-c.pid(), 0) == nil {
+		return []int{-c.pid()}
 	}
 	return nil
 }

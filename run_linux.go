@@ -95,24 +95,36 @@ func firstZombie() int {
 }
 
 // descendants returns the live descendants of this process, except the subtrees rooted at exclude.
-// It also omits processes in another session, since those have detached on purpose.
-func descendants(_ int, exclude []int) (pids []int) {
+// It omits those in another session, which have detached on purpose, unless su or runuser has
+// started that session. It records such sessions in c, because only a live su identifies them.
+func (c *child) descendants(exclude []int) (pids []int) {
 	if !hasChildren() {
 		return nil
 	}
-	all := processes()
-	inTree := map[int]bool{os.Getpid(): true}
-	session, _ := unix.Getsid(0)
-	for grew := true; grew; {
-		grew = false
-		for _, p := range all {
-			if inTree[p.pid] || !inTree[p.parent] || slices.Contains(exclude, p.pid) {
-				continue
+	byParent := map[int][]process{}
+	for _, p := range processes() {
+		if !slices.Contains(exclude, p.pid) {
+			byParent[p.parent] = append(byParent[p.parent], p)
+		}
+	}
+	ownSession, _ := unix.Getsid(0)
+	isIncluded := func(p process) bool { return p.session == ownSession || slices.Contains(c.suSessions, p.session) }
+
+	tree := []process{{pid: os.Getpid()}}
+	for i := 0; i < len(tree); i++ {
+		parent := tree[i]
+		isSu := isIncluded(parent) && (parent.name == "su" || parent.name == "runuser")
+		for _, p := range byParent[parent.pid] {
+			if isSu && !isIncluded(p) {
+				c.suSessions = append(c.suSessions, p.session)
 			}
-			inTree[p.pid], grew = true, true
-			if !p.zombie && p.session == session {
-				pids = append(pids, p.pid)
-			}
+			tree = append(tree, p)
+		}
+		delete(byParent, parent.pid) // a PID that is reused during the scan could form a cycle
+	}
+	for _, p := range tree[1:] {
+		if !p.zombie && isIncluded(p) {
+			pids = append(pids, p.pid)
 		}
 	}
 	return pids

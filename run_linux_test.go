@@ -193,6 +193,71 @@ func TestLeftoversAfterKill(t *testing.T) {
 	}
 }
 
+// TestSessionOfSu checks that a worker in the session that su or runuser has started is stopped
+// before the next one starts, and that a daemon which it has detached is not.
+func TestSessionOfSu(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const worker = `trap 'echo "stopped-$LEVEL" >>notes; exit' TERM
+		if [ "$LEVEL" = 1 ]; then setsid sh -c 'echo $$ >daemon; exec sleep 600' & until [ -s daemon ]; do sleep 0.1; done; fi
+		sleep 600 & echo "$LEVEL" >>notes; wait`
+	commands := map[string]string{
+		"model":  `exec ./su 'sh worker; :'`,
+		"script": `./runuser 'sh worker; :'; :`,
+	}
+	if withIntegration && os.Getuid() == 0 {
+		commands["su"] = `exec su nobody -s /bin/sh -c 'sh worker; :'`
+		commands["runuser"] = `exec /sbin/runuser nobody -s /bin/sh -c 'sh worker; :'`
+	}
+	for name, command := range commands {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "session-" + name
+			n.put(t, ns, "LEVEL", "1")
+			// The real programs need root. Like them, the model signals only the leader of the session.
+			const model = "#!/bin/sh\n" + `setsid sh -c "$1" & trap 'kill $!; wait $!; exit' TERM; wait`
+			const install = `echo "$1" >worker; echo "$2" >su; cp su runuser; touch notes; chmod 777 . su runuser worker notes; `
+			args := []string{"-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", install + command, "sh", worker, model}
+			svc := newShell(t, adminKey, n).startDetached(args...)
+			svc.waitForNote("1")
+			daemon, _ := strconv.Atoi(strings.TrimSpace(text(t, svc.cmd.Dir+"/daemon")))
+			t.Cleanup(func() { syscall.Kill(daemon, syscall.SIGKILL) })
+			n.put(t, ns, "LEVEL", "2")
+			svc.waitForNote("2")
+			svc.checkNotes("1", "stopped-1", "2")
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			svc.waitForNote("stopped-2")
+			if p, err := readProcess(daemon); err != nil || p.zombie {
+				t.Error("the daemon has been stopped")
+			}
+		})
+	}
+}
+
+// TestSuExitsByItself checks that the supervisor also stops the session of a su that it has not
+// signaled. It may miss one that exits early, so each attempt lasts longer.
+func TestSuExitsByItself(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "session-exit"
+	n.put(t, ns, "LEVEL", "1")
+	s := newShell(t, adminKey, n)
+	const model = "#!/bin/sh\n" + `setsid sleep 600 >/dev/null 2>&1 & echo $!; sleep $1; :`
+	const command = `echo "$0" >su; chmod +x su; exec ./su $1`
+	seconds := 0
+	eventually(t, waitTimeout, func() error {
+		seconds++
+		_, stdout, stderr := s.run("", "run", "-healthy", "0s", ns, "--", "sh", "-c", command, model, fmt.Sprint(seconds))
+		worker, err := strconv.Atoi(strings.TrimSpace(stdout))
+		if err != nil {
+			t.Fatal(stdout, stderr)
+		}
+		if syscall.Kill(worker, syscall.SIGKILL) == nil {
+			return fmt.Errorf("the worker has survived a su that ran for %d s", seconds)
+		}
+		return nil
+	})
+}
+
 // TestRunGuessNeedsChild checks that waiting input does not make a job of a command that has not
 // started, which would deny it its previous settings.
 func TestRunGuessNeedsChild(t *testing.T) {

@@ -17,11 +17,28 @@ type reaper struct {
 	detached    map[int]string // as of the last call of warnAboutSurvivors
 	probe       *healthProbe   // waits for its own commands; may be nil
 	notices     *noticeQueue
+
+	scanDue   <-chan time.Time // receives when it is time to call scan
+	scanPause time.Duration
 }
 
 // newReaper must be called before the first child starts.
 func newReaper(probe *healthProbe, notices *noticeQueue) reaper {
-	return reaper{wake: becomeSubreaper(), preexisting: descendants(0, nil), detached: detachedOrphans(), probe: probe, notices: notices}
+	return reaper{wake: becomeSubreaper(), preexisting: new(child).descendants(nil), detached: detachedOrphans(), probe: probe, notices: notices}
+}
+
+// beginScans must be called when a child has started.
+func (r *reaper) beginScans() {
+	r.scanPause = 50 * time.Millisecond
+	r.scanDue = time.After(r.scanPause)
+}
+
+// scan looks for the sessions of su, which may exit without a signal from this process. The pause
+// doubles, because su usually comes early, and each scan reads all of /proc.
+func (r *reaper) scan(c *child) {
+	c.noteSessions()
+	r.scanPause *= 2
+	r.scanDue = time.After(r.scanPause)
 }
 
 // reap reaps the orphans that have exited. No further SIGCHLD announces those that are hidden
@@ -76,7 +93,7 @@ func (r *reaper) awaitDescendants(c *child, timeout time.Duration, act func(pids
 	start := time.Now()
 	for isFirst := true; ; isFirst = false {
 		reapOrphans() // the child and the probes have been waited for
-		remaining := descendants(c.pid(), r.preexisting)
+		remaining := c.descendants(r.preexisting)
 		if remaining == nil || !isFirst && time.Since(start) > timeout {
 			return remaining
 		}

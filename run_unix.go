@@ -89,7 +89,10 @@ func shellCommand(line string) *exec.Cmd {
 func killGroup(cmd *exec.Cmd) { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 
 // signal signals the child alone. As without a supervisor, notifying its own children is its job.
-func (c *child) signal(sig syscall.Signal) { c.cmd.Process.Signal(sig) }
+func (c *child) signal(sig syscall.Signal) {
+	c.noteSessions() // the signal may end a su
+	c.cmd.Process.Signal(sig)
+}
 
 // signalProcess signals a process, or a process group if pid is negative.
 func signalProcess(pid int, sig syscall.Signal) error { return syscall.Kill(pid, sig) }

@@ -106,4 +106,4 @@ func signalProcess(int, syscall.Signal) error { return errors.ErrUnsupported }
 
 func terminate(int) {}
 
-func descendants(int, []int) []int { return nil }
+func (*child) descendants([]int) []int { return nil }
