@@ -95,8 +95,7 @@ func (c *apiClient) selectServer() error {
 			c.origin = "on this machine, because " + keyVar + " is set"
 			c.ambiguous = hasOtherLogin(logins, spec.urls)
 		}
-		c.caFingerprint = spec.caFingerprint
-		return c.configure(savedLogin{URLs: spec.urls, Key: key, Certificates: saved.Certificates})
+		return c.configureKey(spec, key, saved)
 	}
 
 	// CONFMAN_URL alone uses the saved login for that server, or else a GitHub Actions token.
@@ -143,6 +142,21 @@ func (c *apiClient) selectServer() error {
 	return c.configure(savedLogin{URLs: []string{service.url}, Key: service.key})
 }
 
+// configureKey is configure for credentials from the environment. It trusts the CA of a saved login
+// too, but that may be for another cluster behind the address, so any other CA selects the cache.
+func (c *apiClient) configureKey(spec serverSpec, key string, saved savedLogin) error {
+	if err := c.configure(savedLogin{URLs: spec.urls, Key: key, Certificates: saved.Certificates}); err != nil {
+		return err
+	}
+	c.caFingerprint = spec.caFingerprint
+	if spec.caFingerprint != "" {
+		c.identity.cas = []string{spec.caFingerprint}
+	} else if os.Getenv("CONFMAN_CA") != "" {
+		c.identity.cas = nil
+	}
+	return nil
+}
+
 // configure points the client at a server. It trusts the system's CAs, the login's, and those in
 // CONFMAN_CA.
 func (c *apiClient) configure(login savedLogin) error {
@@ -159,8 +173,32 @@ func (c *apiClient) configure(login savedLogin) error {
 	}
 	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
 	c.urls, c.key = login.addresses(), login.Key
-	c.clusterKey = slices.Min(login.URLs)
+	c.identity = clusterIdentity{urls: login.URLs, cas: fingerprints(t.saved)}
 	return nil
+}
+
+// A clusterIdentity is what the user has specified about a cluster. It selects the cache.
+type clusterIdentity struct {
+	urls []string // without the nodes that have been discovered
+	cas  []string // the fingerprints from a sign-in link or a login; nil leaves it to CONFMAN_CA
+}
+
+// smallestURL names the files that exist once for a cluster.
+func (id clusterIdentity) smallestURL() string { return slices.Min(id.urls) }
+
+// pinnedCAs returns the fingerprints of the CAs that the user has specified for the cluster.
+func (c *apiClient) pinnedCAs() []string {
+	if c.identity.cas != nil {
+		return c.identity.cas
+	}
+	return *c.http.Transport.(*trustTransport).fileCAs.Load()
+}
+
+func fingerprints(certs []*x509.Certificate) (all []string) {
+	for _, cert := range certs {
+		all = append(all, fingerprint(cert))
+	}
+	return all
 }
 
 // A trustTransport is an HTTP transport that reads CONFMAN_CA again when it cannot verify a node, so
@@ -171,18 +209,21 @@ type trustTransport struct {
 	file  string              // CONFMAN_CA
 
 	current atomic.Pointer[http.Transport]
+	fileCAs atomic.Pointer[[]string] // the fingerprints of what current has from file
 }
 
 // load replaces the current transport with one that trusts what the file holds now.
 func (t *trustTransport) load() error {
-	trusted := t.saved
+	var fromFile []*x509.Certificate
 	if t.file != "" {
 		certs, err := readCertificates(t.file)
 		if err != nil {
 			return fmt.Errorf("CONFMAN_CA: %w", err)
 		}
-		trusted = slices.Concat(trusted, certs)
+		fromFile = certs
 	}
+	t.fileCAs.Store(new(fingerprints(fromFile)))
+	trusted := slices.Concat(t.saved, fromFile)
 	next := t.base.Clone()
 	if len(trusted) > 0 {
 		roots, err := x509.SystemCertPool()
@@ -639,8 +680,13 @@ func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, err
 }
 
 // trustPinnedCA trusts the CA that the link in CONFMAN_URL pins. It fails unless the node presents
-// that CA or a certificate that is already trusted.
-func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
+// that CA or a certificate that is already trusted. patience is that of the apiRequest.
+func (c *apiClient) trustPinnedCA(ctx context.Context, base string, patience time.Duration) error {
+	if patience > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, probeTimeout+patience)
+		defer cancel()
+	}
 	anonymous := apiClient{urls: []string{base}, http: c.http}
 	chain, err := anonymous.fetchCertChain(ctx, false)
 	if err != nil {
@@ -653,7 +699,7 @@ func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
 		}
 	}
 	c.caFingerprint = ""
-	defer func(key string) { c.clusterKey = key }(c.clusterKey) // urls may include discovered nodes
+	defer func(id clusterIdentity) { c.identity = id }(c.identity) // urls may include discovered nodes
 	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: ca})
 }
 

@@ -161,6 +161,142 @@ func TestRejectedKeyIgnoresCache(t *testing.T) {
 	}
 }
 
+// useOwnHome gives the test its own logins and cache, and an API key.
+func useOwnHome(t *testing.T) {
+	for _, variable := range append(homeEnv(t.TempDir()), "CONFMAN_KEY=k", "CONFMAN_CA=") {
+		name, value, _ := strings.Cut(variable, "=")
+		t.Setenv(name, value)
+	}
+}
+
+// clientFor returns the client for a value of CONFMAN_URL.
+func clientFor(t *testing.T, address string) *apiClient {
+	t.Helper()
+	t.Setenv("CONFMAN_URL", address)
+	c := new(apiClient)
+	if err := c.selectServer(); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// cacheValue caches web with one value, which was fetched at the given second.
+func cacheValue(t *testing.T, c *apiClient, value string, second int64) {
+	t.Helper()
+	l := layer{Entries: typedValues("A = " + value), At: time.Unix(second, 0)}
+	if err := c.writeCache(references{{ns: "web"}}, layers{l}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// cachedValue returns the value of cacheValue that a client would start with, or "".
+func cachedValue(c *apiClient) string {
+	ls, _ := c.readCache(references{{ns: "web"}})
+	return ls.env()["A"]
+}
+
+// TestCacheOfAnyAddress checks that a client reads the newest cache of the nodes that it lists.
+func TestCacheOfAnyAddress(t *testing.T) {
+	useOwnHome(t)
+	cacheValue(t, clientFor(t, "a,b,c"), "old", 1)
+	cacheValue(t, clientFor(t, "c,d"), "new", 2)
+	for address, want := range map[string]string{"a": "old", "b,e": "old", "a,d": "new", "d,a": "new", "e": ""} {
+		if got := cachedValue(clientFor(t, address)); got != want {
+			t.Errorf("%s: got %q, want %q", address, got, want)
+		}
+	}
+	if path, _ := hashedCachePath("web", "http://a:5000"); !fileExists(path) {
+		t.Error("the file that released versions read is missing")
+	}
+	clientFor(t, "a,b").evictCache(references{{ns: "web"}})
+	if got := cachedValue(clientFor(t, "b")); got != "" {
+		t.Errorf("got %q after an eviction", got)
+	}
+}
+
+// TestCacheOfOtherCA checks every pair of ways to pin a CA for two clusters behind one address.
+func TestCacheOfOtherCA(t *testing.T) {
+	useOwnHome(t)
+	const address = "https://tunnel:5000"
+	type pinnedClient struct {
+		*apiClient
+		cluster, way string
+	}
+	clients := []pinnedClient{{apiClient: clientFor(t, address)}}
+	for _, cluster := range []string{"staging", "production"} {
+		var selfSigned *testCert
+		ca := selfSigned.issue(t, cluster, nil).cert
+		clients = append(clients, pinnedClient{clientFor(t, address+"/#key=k/ca="+fingerprint(ca)), cluster, "link"})
+
+		file := filepath.Join(t.TempDir(), "ca.crt")
+		writeFile(t, file, encodeCertificates(ca))
+		t.Setenv("CONFMAN_CA", file)
+		t.Setenv("CONFMAN_KEY", "k")
+		clients = append(clients, pinnedClient{clientFor(t, address), cluster, "CONFMAN_CA"})
+
+		login := savedLogin{URLs: []string{address}, Key: "k", Certificates: encodeCertificates(ca)}
+		if err := updateLogins(func([]savedLogin) []savedLogin { return []savedLogin{login} }); err != nil {
+			t.Fatal(err)
+		}
+		t.Setenv("CONFMAN_KEY", "")
+		clients = append(clients, pinnedClient{clientFor(t, address), cluster, "login"})
+	}
+	for _, writer := range clients {
+		cacheValue(t, writer.apiClient, "x", 1)
+		for _, reader := range clients {
+			arePinned := writer.cluster != "" && reader.cluster != ""
+			wantRefusal := arePinned && writer.cluster != reader.cluster
+			if isRefused := cachedValue(reader.apiClient) == ""; isRefused != wantRefusal {
+				t.Errorf("written for %s (%s), read for %s (%s): refused is %t", writer.cluster, writer.way, reader.cluster, reader.way, isRefused)
+			}
+		}
+	}
+}
+
+// TestHungFirstNode checks that no write goes to a node that accepts connections and never
+// responds, and that such a node delays a command only once.
+func TestHungFirstNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		hung := "a"
+		transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+			httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
+			if r.URL.Host == hung {
+				sleepContext(r.Context(), failoverTimeout)
+				return nil, context.DeadlineExceeded
+			}
+			w := httptest.NewRecorder()
+			w.Header().Set("Confman-Node", r.URL.Host)
+			if r.URL.Path == "/missing" {
+				w.WriteHeader(http.StatusNotFound)
+			}
+			resp := w.Result()
+			resp.Request = r
+			return resp, nil
+		})
+		for name, before := range map[string]func(c *apiClient){
+			"nothing":       func(*apiClient) {},
+			"a read":        func(c *apiClient) { c.read(t.Context(), newGetRequest("/"), linearizable) },
+			"a failed read": func(c *apiClient) { c.read(t.Context(), newGetRequest("/missing"), preferLinearizable) },
+		} {
+			hung = "a"
+			c := &apiClient{urls: []string{"https://a", "https://b"}, http: &http.Client{Transport: transport}}
+			start := time.Now()
+			before(c)
+			_, err := c.mutate(t.Context(), newRequest(http.MethodPut, apiKeyPath("k")))
+			if took := time.Since(start); err != nil || took > linearizableTimeout {
+				t.Errorf("after %s: got %v after %v", name, err, took)
+			}
+
+			time.Sleep(time.Minute) // as at a prompt
+			hung = "b"
+			if _, err := c.changeCluster(t.Context(), newRequest(http.MethodDelete, "/node")); err != nil {
+				t.Errorf("after a pause: %v", err)
+			}
+		}
+	})
+}
+
 // TestOldServer checks that commands ask for an upgrade if the server lacks a route, a parameter or
 // a field, and only then.
 func TestOldServer(t *testing.T) {

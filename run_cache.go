@@ -28,6 +28,7 @@ type layer struct {
 	Entries map[string]typedValue `json:"entries,omitzero"` // by key; nil only in an older cache
 	ETag    string                `json:"etag"`             // empty if the namespace was deleted
 	At      time.Time             `json:"at"`               // when it was fetched
+	CAs     []string              `json:"cas,omitzero"`     // in a cache file: those that its writer had pinned
 
 	// Set by prepareLayer.
 	ns        string
@@ -63,6 +64,9 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references, sk
 	})
 	if isUnreachable(err) {
 		cached, cacheErr := c.readCache(namespaces)
+		if cacheErr == errForeignCache {
+			return nil, fmt.Errorf("%w; %w", err, cacheErr)
+		}
 		if cacheErr != nil {
 			return nil, fmt.Errorf("%w; cannot start without cached settings for %s", err, namespaces)
 		}
@@ -96,7 +100,7 @@ func (c *apiClient) cacheIfOffline(ctx context.Context, namespaces references) l
 
 // warnCachedStart says why the application starts with cached settings, and how old they are.
 func warnCachedStart(cached layers, cause error) {
-	oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
+	oldest := slices.MinFunc(cached, compareFetchTimes)
 	warnf("%v; starting with cached settings from %s", cause, formatAge(time.Since(oldest.At)))
 	for _, l := range cached {
 		printNotes(l.notes)
@@ -113,7 +117,7 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 		return func() {}
 	}
 	given, cached := c.urls, savedLogin{}
-	path, pathErr := hashedCachePath("nodes", "nodes", c.clusterKey)
+	path, pathErr := hashedCachePath("nodes", "nodes", c.identity.smallestURL())
 	if data, err := os.ReadFile(path); pathErr == nil && err == nil && json.Unmarshal(data, &cached) == nil && allHTTPS(cached.Nodes) {
 		c.urls = uniqueStrings(given, cached.Nodes)
 	}
@@ -409,14 +413,22 @@ func changedNames[V comparable](before, after map[string]V) (names []string) {
 	return names
 }
 
-// cachePath returns the cache file of a namespace. Without a service key, the file holds the
-// settings that were fetched last, for offline starts. With one (see serviceCache.key), it holds
-// the last known good settings of that service, for rollbacks. Only the user can read the files,
-// and secrets in them stay encrypted.
+// cachePaths returns the cache files of a namespace. Without a service key, they hold the settings
+// that were fetched last, for offline starts. With one (see serviceCache.key), they hold the last
+// known good settings of that service, for rollbacks. Only the user can read the files, and secrets
+// in them stay encrypted.
 //
-// The path does not depend on the API key, which may be rotated every hour.
-func (c *apiClient) cachePath(ns string, service ...string) (string, error) {
-	return hashedCachePath(ns, append([]string{c.clusterKey}, service...)...)
+// Each configured address has a copy, because any node may be removed from the list. No path
+// depends on the API key, which may be rotated every hour.
+func (c *apiClient) cachePaths(ref reference, service []string) (paths []string, _ error) {
+	for _, address := range c.identity.urls {
+		path, err := hashedCachePath(ref.String(), append([]string{address}, service...)...)
+		if err != nil {
+			return nil, err
+		}
+		paths = append(paths, path)
+	}
+	return paths, nil
 }
 
 func hashedCachePath(ns string, key ...string) (string, error) {
@@ -428,21 +440,17 @@ func hashedCachePath(ns string, key ...string) (string, error) {
 // readCache returns the cached settings, decrypted.
 func (c *apiClient) readCache(namespaces references, service ...string) (ls layers, err error) {
 	for _, ref := range namespaces {
-		path, err := c.cachePath(ref.String(), service...)
+		paths, err := c.cachePaths(ref, service)
 		if err != nil {
 			return nil, err
 		}
-		data, err := os.ReadFile(path)
-		if errors.Is(err, fs.ErrNotExist) && len(service) == 0 {
+		if len(service) == 0 && !slices.ContainsFunc(paths, fileExists) {
 			// Older versions derived the name from the URL and the API key.
-			path, _ = hashedCachePath(ref.String(), os.Getenv("CONFMAN_URL")+" "+c.key)
-			data, err = os.ReadFile(path)
+			path, _ := hashedCachePath(ref.String(), os.Getenv("CONFMAN_URL")+" "+c.key)
+			paths = []string{path}
 		}
+		l, err := readNewestLayer(paths, c.pinnedCAs())
 		if err != nil {
-			return nil, err
-		}
-		var l layer
-		if err := json.Unmarshal(data, &l); err != nil {
 			return nil, err
 		}
 		ls = append(ls, c.prepareLayer(ref, l).decrypt())
@@ -450,23 +458,55 @@ func (c *apiClient) readCache(namespaces references, service ...string) (ls laye
 	return ls, nil
 }
 
+var errForeignCache = errors.New("the cached settings are from a cluster with another CA; " +
+	"give each cluster its own cache directory")
+
+// readNewestLayer returns the newest of some cache files. It skips those that are damaged, or were
+// written for other CAs than the pinned ones.
+func readNewestLayer(paths, pinned []string) (layer, error) {
+	var usable layers
+	failure := fs.ErrNotExist
+	for _, path := range paths {
+		var l layer
+		data, err := os.ReadFile(path)
+		if err != nil || json.Unmarshal(data, &l) != nil {
+			continue
+		}
+		areBothPinned := len(pinned) > 0 && len(l.CAs) > 0
+		if areBothPinned && !containsAny(pinned, l.CAs) {
+			failure = errForeignCache
+			continue
+		}
+		usable = append(usable, l)
+	}
+	if usable == nil {
+		return layer{}, failure
+	}
+	return slices.MaxFunc(usable, compareFetchTimes), nil
+}
+
+func compareFetchTimes(a, b layer) int { return a.At.Compare(b.At) }
+
 // writeCache caches settings. Each file is replaced atomically, because other supervisors may be
 // writing it too.
 func (c *apiClient) writeCache(namespaces references, ls layers, service ...string) error {
 	for i, ref := range namespaces {
-		path, err := c.cachePath(ref.String(), service...)
+		paths, err := c.cachePaths(ref, service)
 		if err != nil {
 			return err
 		}
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			return err
-		}
 		l := ls[i]
+		l.CAs = c.pinnedCAs()
 		if l.Entries != nil { // an older version needs every variable, whatever this process uses
 			l.Values, _, _ = processNaming.variables(l.Entries)
 		}
-		if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, l) }); err != nil {
-			return err
+		for _, path := range paths {
+			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+				return err
+			}
+			if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, l) }); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -474,7 +514,8 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 
 func (c *apiClient) evictCache(namespaces references, service ...string) {
 	for _, ref := range namespaces {
-		if path, err := c.cachePath(ref.String(), service...); err == nil {
+		paths, _ := c.cachePaths(ref, service) // without a directory, nothing is cached
+		for _, path := range paths {
 			os.Remove(path)
 		}
 	}

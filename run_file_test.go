@@ -142,11 +142,10 @@ func TestRunFileUpdates(t *testing.T) {
 
 // TestFilesFromCache checks that processes with different flags and versions can share the cache.
 func TestFilesFromCache(t *testing.T) {
-	t.Setenv("HOME", t.TempDir())
-	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	useOwnHome(t)
 	refs := references{{ns: "web"}, {ns: "deleted"}}
-	variables := new(apiClient)
-	files := new(apiClient)
+	variables := clientFor(t, "http://a")
+	files := clientFor(t, "http://a")
 	if err := files.delivery.addFile("web.yaml"); err != nil {
 		t.Fatal(err)
 	}
@@ -166,7 +165,7 @@ func TestFilesFromCache(t *testing.T) {
 	if got, err := read(files).render(); err != nil || string(got[0]) != "db:\n  pool: 5\n" {
 		t.Errorf("got %q, %v; want the typed entry", got, err)
 	}
-	path, _ := files.cachePath("web")
+	path, _ := hashedCachePath("web", "http://a")
 	if got := text(t, path); !strings.Contains(got, `"values":{"DB_POOL":"5"}`) {
 		t.Errorf("got %s, want the variables that older versions read", got)
 	}

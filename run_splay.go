@@ -165,8 +165,11 @@ type restartLock struct {
 }
 
 func newRestartLock(client *apiClient, namespaces references, options runOptions) restartLock {
-	path, err := client.cachePath(namespaces.String())
-	if options.splay == 0 || err != nil {
+	if options.splay == 0 {
+		return restartLock{}
+	}
+	path, err := hashedCachePath(namespaces.String(), client.identity.smallestURL())
+	if err != nil {
 		return restartLock{}
 	}
 	return restartLock{path: path + ".turn", heldFor: options.probation}
