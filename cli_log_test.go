@@ -256,3 +256,41 @@ func TestForwarderAwaitsNewKey(t *testing.T) {
 		t.Errorf("with CONFMAN_KEY: got %v, want exit code 1", fixed.ProcessState)
 	}
 }
+
+// startTrimmed starts a node whose retention has deleted the history of "old", and none of "young".
+func startTrimmed(t *testing.T) *node {
+	t.Helper()
+	n := startCluster(t, 1, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": 200} }).nodes[0]
+	n.put(t, "old", "A", "1")
+	for i := range 8 {
+		var fields []string
+		for k := range 100 {
+			fields = append(fields, fmt.Sprintf(`"k%d":%d`, k, i))
+		}
+		n.request(t, "PATCH", "/api/v1/config/busy", "{"+strings.Join(fields, ",")+"}")
+	}
+	n.put(t, "young", "A", "1")
+	eventually(t, waitTimeout, func() error {
+		if events := n.auditLog(t, "old"); len(events) > 0 {
+			return fmt.Errorf("got %+v, want no events", events)
+		}
+		return nil
+	})
+	return n
+}
+
+// TestLogAfterRetention checks that log mentions retention if, and only if, its list is incomplete.
+func TestLogAfterRetention(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, startTrimmed(t))
+	for line, want := range map[string]bool{
+		"log old -since 1h": true, "log old A": true, "log busy -since 1 -json": true,
+		"log -since 1h": true, "log old,young": true,
+		"log old -since 1": false, "log young -since 1h": false, "log -since 9": false,
+	} {
+		code, _, stderr := s.run("", strings.Fields(line)...)
+		if code != 0 || strings.Contains(stderr, "retention") != want {
+			t.Errorf("%s: got %d and %q, want a note about retention: %t", line, code, stderr, want)
+		}
+	}
+}

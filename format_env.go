@@ -33,7 +33,7 @@ const (
 
 // Messages that are used more than once. In a note, %s is the variable's name.
 const (
-	msgCarriageReturn = "stray carriage return; save the file with Unix newlines, or quote the value"
+	msgCarriageReturn = "stray carriage return; save the file with Unix newlines"
 	msgInvalidUTF8    = "invalid UTF-8; save the file as UTF-8"
 	msgTextAfterQuote = "unexpected text after the closing quote; remove it or move it inside the quotes"
 
@@ -521,14 +521,17 @@ func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 			b.WriteString(segment)
 		case isSpaceOrTab(c):
 			rest := strings.Trim(p.consumeLine(), spaceChars)
-			if rest != "" && rest[0] != '#' {
-				return "", msgTextAfterQuote
-			}
 			if strings.Contains(rest, "\r") {
 				return "", msgCarriageReturn
 			}
+			if rest != "" && rest[0] != '#' {
+				return "", msgTextAfterQuote
+			}
 			return b.String(), ""
-		case strings.IndexByte(";&|<>()\r", c) >= 0:
+		case c == '\r':
+			p.consumeLine()
+			return "", msgCarriageReturn
+		case strings.IndexByte(";&|<>()", c) >= 0:
 			p.consumeLine()
 			return "", msgTextAfterQuote
 		case c == '\\' && len(p.text) > 1:

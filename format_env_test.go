@@ -185,3 +185,14 @@ func TestDotenvReaders(t *testing.T) {
 		}
 	}
 }
+
+// TestEnvBareCarriageReturns checks that the error names the newlines, whatever the first line is.
+func TestEnvBareCarriageReturns(t *testing.T) {
+	t.Parallel()
+	for _, first := range []string{`A=1`, `A=`, `A="1"`, `A='1'`, `A="1" `, `A="1" # c`, `A='1'x`, `# c`, `export A="1"`} {
+		_, _, err := parseEnvFile([]byte(first + "\rB=\"2\"\r"))
+		if err == nil || !strings.Contains(asProblem(err).detail, msgCarriageReturn) {
+			t.Errorf("%s: got %v, want an error about the carriage return", first, err)
+		}
+	}
+}

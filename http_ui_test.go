@@ -689,6 +689,39 @@ func TestConsoleRollingGroups(t *testing.T) {
 	limited.waitFor(`!$('failures')`)
 }
 
+// TestConsoleRetention checks that the history says if retention has deleted a part of it.
+func TestConsoleRetention(t *testing.T) {
+	t.Parallel()
+	p := openBrowser(t).openSignedIn(startTrimmed(t), adminKey, "#/old/A")
+	p.waitText("Retention", "body")
+	p.visit("#/-/history/old")
+	p.click("Last hour")
+	p.waitText("Retention", ".card")
+	p.checkView("trimmed history")
+	p.visit("#/-/history/young")
+	p.waitFor(`!!document.querySelector('.change') && !document.body.innerText.includes('Retention')`)
+}
+
+// TestConsoleExpiredGroup checks that a save names a group whose credential has expired.
+func TestConsoleExpiredGroup(t *testing.T) {
+	t.Parallel()
+	b := openBrowser(t)
+	n := startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop", "LEVEL", "1")
+	playInstance(t, n, n.addKey(t, "old", "reader", "shop"), "shop")
+	n.expireKey(t, "old")
+	n.waitForLockOut(t, "shop")
+	p := b.openSignedIn(n, adminKey, "#/shop/LEVEL")
+	p.fill("Value", "2")
+	p.review()
+	p.waitText("expired", "#impact")
+	p.click("Save")
+	p.waitText("expired", "#toast")
+	p.visit("#/shop")
+	p.click("Applications")
+	p.waitText("expired", ".rollout")
+}
+
 // TestConsoleLockedOut checks that the last reports of a group, which outlive its API key, count
 // nowhere.
 func TestConsoleLockedOut(t *testing.T) {

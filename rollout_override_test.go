@@ -177,6 +177,26 @@ func TestOverrideBesideOutage(t *testing.T) {
 	down.wantOverridden(true)
 }
 
+// TestOverrideThatReachesNoGroup checks that the CLI promises a skipped rollout only if there is one.
+func TestOverrideThatReachesNoGroup(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const ns = "now-unreached"
+	wantPromise := func(settings string, want bool) {
+		t.Helper()
+		code, _, stderr := newShell(t, adminKey, n).run("", strings.Fields("set -now "+ns+" "+settings)...)
+		if code != 0 || strings.Contains(stderr, "skip the rollout") != want {
+			t.Errorf("%s: got %d and %q, want a promise: %t", settings, code, stderr, want)
+		}
+	}
+	wantPromise("A=1", false)
+	p := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
+	n.put(t, ns, "A", "bad")
+	p.reject(p.latest())
+	wantPromise("OFF=1", false)
+	wantPromise("A=1 OFF=1", true)
+}
+
 // TestOverrideOfOneLayer checks that a rejected base layer neither blocks an override nor travels
 // with it, and that the audit log records who has skipped the checks.
 func TestOverrideOfOneLayer(t *testing.T) {

@@ -244,10 +244,14 @@ func parseIdentities(source string, text []byte) (identities []age.Identity, err
 			identities = append(identities, found...)
 		}
 	}
-	if len(identities) == 0 {
-		return nil, fmt.Errorf("%s is not a private key; expected a line that starts with AGE-SECRET-KEY-", source)
+	if len(identities) > 0 {
+		return identities, nil
 	}
-	return identities, nil
+	content := strings.TrimSpace(normalizeText(text))
+	if strings.HasPrefix(content, "age-encryption.org/") || strings.HasPrefix(content, armor.Header) {
+		return nil, fmt.Errorf(`%s is encrypted, and Confman cannot ask for a passphrase; use the output of "age -d" instead`, source)
+	}
+	return nil, fmt.Errorf("%s is not a private key; expected a line that starts with AGE-SECRET-KEY-", source)
 }
 
 // credentialPattern matches an age or PEM private key, a generated API key and a JWT, even if a

@@ -425,6 +425,21 @@ func TestLabelTypes(t *testing.T) {
 	}
 }
 
+// TestPrivateKeyWithPassphrase checks that the error tells the output of "age -p" from other text.
+func TestPrivateKeyWithPassphrase(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]bool{
+		"age-encryption.org/v1\n-> scrypt c2FsdA 18\n\xff":   true,
+		"\r\n-----BEGIN AGE ENCRYPTED FILE-----\r\nYWdl\r\n": true,
+		"age1public": false,
+	} {
+		_, err := parseIdentities("age.key", []byte(text))
+		if err == nil || strings.Contains(err.Error(), "passphrase") != want {
+			t.Errorf("%q: got %v, want an error about a passphrase: %t", text, err, want)
+		}
+	}
+}
+
 // TestPostQuantumRecipients checks that post-quantum keys work, but not together with classic ones.
 func TestPostQuantumRecipients(t *testing.T) {
 	t.Parallel()

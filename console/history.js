@@ -2,7 +2,8 @@
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
-import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff} from './changes.js'
+import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff,
+  describeTrimmed} from './changes.js'
 import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
 import {stateBadge} from './verdict.js'
@@ -53,25 +54,26 @@ function queryOf({when}, {isLastHour, actor, namespaces, from, to}) {
 /** Lists up to limit revisions, newest first. A large one includes only a few of its events. */
 async function listChanges(ns, query, limit, options) {
   const events = []
-  let cursor = '', changes
+  let cursor = '', changes, trimmed
   do {
     const response = await get(auditPath(ns), {limit: 400, each: maxInline, ...query, cursor}, options)
       .catch(ifMissing(null))
     events.push(...response?.body.items ?? [])
     cursor = response?.body.pagination.nextCursor
+    trimmed = response?.body.trimmed
     changes = groupByRevision(events)
   } while (cursor && changes.length <= limit)
   addOldTypes(events)
-  return {changes: changes.slice(0, limit), hasOlder: changes.length > limit}
+  return {changes: changes.slice(0, limit), hasOlder: changes.length > limit, trimmed}
 }
 
 /** Like listChanges, but it reads no namespace that is only in older revisions. */
 async function loadChanges(ns, query, limit, signal) {
   if (ns) return listChanges(ns, query, limit, {signal})
-  const {changes, hasOlder} = await listChanges('', {...query, 'omit-values': true}, limit, {signal})
-  if (!changes.length) return {changes, hasOlder}
+  const {changes, hasOlder, trimmed} = await listChanges('', {...query, 'omit-values': true}, limit, {signal})
+  if (!changes.length) return {changes, hasOlder, trimmed}
   const range = {since: changes.at(-1).revision - 1, until: changes[0].revision}
-  return {...await listChanges('', {...query, ...range}, limit, {signal, quiet: true}), hasOlder}
+  return {...await listChanges('', {...query, ...range}, limit, {signal, quiet: true}), hasOlder, trimmed}
 }
 
 /**
@@ -238,11 +240,14 @@ export async function historyView(route, signal) {
 
   async function load() {
     const wanted = {...filters}, query = queryOf(route, wanted)
-    const {changes, hasOlder} = await loadChanges(ns, query, wanted.limit, signal)
+    const {changes, hasOlder, trimmed} = await loadChanges(ns, query, wanted.limit, signal)
     const hidesLater = query.by || query.until
     await markUndone(hidesLater ? await withLaterChanges(changes, laterChanges, signal) : changes, verdicts)
     const folded = await foldReencryptions(changes, largeChanges)
     if (folded.some(row => row.events.some(changesRecipients))) nameOf = await loadNames(signal)
+    if (trimmed && !hasOlder) {
+      return show(folded, false, emptyState('clock', 'Changes may be missing', h('p', describeTrimmed(trimmed))))
+    }
     const period = wanted.isLastHour ? 'the last hour' : wanted.from || wanted.to ? 'that period' : 'the audit log'
     show(folded, hasOlder, !changes.length && emptyState('clock', 'No changes ' +
       `${query.namespaces && `to ${query.namespaces} `}${wanted.actor && `by ${wanted.actor} `}in ${period}`))

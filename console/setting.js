@@ -2,7 +2,7 @@
 
 import {pageHref} from './router.js'
 import {editor, describeRules} from './editor.js'
-import {approverOf, eventDiff} from './changes.js'
+import {approverOf, eventDiff, describeTrimmed} from './changes.js'
 import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
 import {followRename} from './drafts.js'
 import {undeliveredBadge, watchUndelivered} from './failures.js'
@@ -225,7 +225,8 @@ function settingHistory(route, hrefOf) {
         get('/audit/' + ns, {key, limit: 100, until: when}, options).catch(ifMissing(null)),
       when ? getEntry(ns, key, options) : entry,
     ])
-    const {items = [], pagination} = response?.body ?? {}, events = groupByRevision(items).map(({events}) => events[0])
+    const {items = [], pagination, trimmed} = response?.body ?? {}
+    const events = groupByRevision(items).map(({events}) => events[0])
     addOldTypes(events)
     const candidates = events.filter(({oldValue, newValue}) => oldValue === null || newValue === null).slice(0, 4)
     const counterparts = await Promise.all(candidates.map(renameCounterpart))
@@ -259,8 +260,8 @@ function settingHistory(route, hrefOf) {
     })
     const hasPastValues = pagination?.hasMore ||
       items.some(event => isConfigEvent(event) && event.oldValue !== null && !event.redacted?.oldValue)
-    fill(footer, h('p.hint.grow',
-      !events.length ? 'No changes yet.' : pagination.hasMore && 'Older changes are not shown.'),
+    const beginning = trimmed ? describeTrimmed(trimmed) : !events.length && 'No changes yet.'
+    fill(footer, h('p.hint.grow', pagination?.hasMore ? 'Older changes are not shown.' : beginning),
       hasPastValues && isUnrestrictedAdmin() && !when &&
         button('Redact past values…', () => redact(ns, key), {kind: 'small danger'}))
   }
