@@ -259,13 +259,16 @@ func TestHungFirstNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		hung := "a"
+		hasElected := false // until then, the other node would redirect a write to the hung one
 		transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
-			if r.URL.Host == hung {
+			isRedirected := isMutatingRequest(r) && !hasElected
+			if r.URL.Host == hung || isRedirected {
 				sleepContext(r.Context(), failoverTimeout)
 				return nil, context.DeadlineExceeded
 			}
 			w := httptest.NewRecorder()
+			hasElected = hasElected || r.URL.Query().Has(string(linearizable))
 			w.Header().Set("Confman-Node", r.URL.Host)
 			if r.URL.Path == "/missing" {
 				w.WriteHeader(http.StatusNotFound)
@@ -280,6 +283,7 @@ func TestHungFirstNode(t *testing.T) {
 			"a failed read": func(c *apiClient) { c.read(t.Context(), newGetRequest("/missing"), preferLinearizable) },
 		} {
 			hung = "a"
+			hasElected = false
 			c := &apiClient{urls: []string{"https://a", "https://b"}, http: &http.Client{Transport: transport}}
 			start := time.Now()
 			before(c)
@@ -290,10 +294,35 @@ func TestHungFirstNode(t *testing.T) {
 
 			time.Sleep(time.Minute) // as at a prompt
 			hung = "b"
+			hasElected = false
 			if _, err := c.changeCluster(t.Context(), newRequest(http.MethodDelete, "/node")); err != nil {
 				t.Errorf("after a pause: %v", err)
 			}
 		}
+	})
+}
+
+// TestHungLeader runs commands against a real cluster whose first address is a leader that has just
+// been suspended. On a busy machine, the other nodes may seem hung too, so it tries again.
+func TestHungLeader(t *testing.T) {
+	slowTest(t)
+	t.Parallel()
+	c := startCluster(t, 3)
+	attempt := 0
+	eventually(t, waitTimeout, func() error {
+		attempt++
+		leader := c.leader()
+		others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
+		s := newShell(t, adminKey, leader, others[0], others[1])
+		leader.pause()
+		defer leader.resume()
+		for _, line := range []string{"key add k%d", "set web A=%d", "key rm k%d"} {
+			args := strings.Fields(fmt.Sprintf(line, attempt))
+			if code, _, stderr := s.run("", args...); code != 0 {
+				return fmt.Errorf("%s: got %d and %q", args, code, stderr)
+			}
+		}
+		return nil
 	})
 }
 
