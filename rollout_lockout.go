@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// A groupCredential describes what has admitted the last check-in of a group. A new one causes no
+// A groupCredential describes what has admitted the last check-in of a group. A renewal causes no
 // write, so the stored one may be outdated.
 type groupCredential struct {
 	KeyIDs   []string `json:"apiKeys"`
@@ -35,6 +35,17 @@ func (g *trackedGroup) noteCredential(who caller) {
 			g.credential.KeyNames = append(g.credential.KeyNames, key.Name)
 		}
 	}
+	if !who.isJWT && g.expiresSoonerThanStored() { // as after "key rotate"
+		g.stored = nil
+	}
+}
+
+func (g *trackedGroup) expiresSoonerThanStored() bool {
+	if g.Good == nil || g.credential.NotAfter.IsZero() {
+		return false
+	}
+	stored := g.storedCredential.NotAfter
+	return stored.IsZero() || g.credential.NotAfter.Before(stored)
 }
 
 // inheritCredential takes in the credential that an earlier leader has stored.
@@ -114,8 +125,8 @@ func (r groupRecord) expectsCheckIn() bool {
 	return !hasEnded && !isSilent
 }
 
-// wouldMisleadNextLeader reports whether the stored credential has other API keys, or an expiry that
-// no longer concerns any instance.
+// wouldMisleadNextLeader reports whether the stored credential has other API keys, or an expiry
+// that no longer concerns any instance.
 func (g *trackedGroup) wouldMisleadNextLeader() bool {
 	hasOtherKeys := !slices.Equal(g.credential.KeyIDs, g.storedCredential.KeyIDs)
 	hasVoidExpiry := g.credential.NotAfter.IsZero() && !g.storedCredential.NotAfter.IsZero()

@@ -228,6 +228,7 @@ func (w *expiryWorld) step() {
 	who, err := ring.authenticate(&http.Request{Header: http.Header{"X-Api-Key": {expirySecret}}})
 	isAdmitted := err == nil
 	if !w.token.IsZero() {
+		who.isJWT = true
 		who.notAfter = w.token
 		isAdmitted = time.Since(w.token) < clockSkew
 	}
@@ -260,6 +261,11 @@ func TestExpirySchedules(t *testing.T) {
 		const fateAt, expiryAt, end = 20, 70, 150
 		synctest.Test(t, func(t *testing.T) {
 			w := newExpiryWorld()
+			if credential != "JWT" { // an API key can get its expiry after the group's last transition
+				for range random.IntN(10) {
+					w.step()
+				}
+			}
 			w.setExpiry(credential, expiryAt*time.Second)
 			for second := range end {
 				if second == fateAt {

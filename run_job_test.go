@@ -125,3 +125,36 @@ func TestLastGoodOfSeveralGroups(t *testing.T) {
 		t.Error("the points are not ordered by age")
 	}
 }
+
+// TestLastGoodAfterFailure checks which writes reach a job once a group with a failed rollout has
+// stopped, or its credential has expired.
+func TestLastGoodAfterFailure(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	for _, ns := range []string{"stopped", "expired"} {
+		n.put(t, ns, "A", "good")
+		p := playInstance(t, n, n.addKey(t, ns, "reader", ns), ns)
+		n.put(t, ns, "A", "bad")
+		p.reject(p.latest())
+		job := newShell(t, c.putAPIKey(ns+"-job", `{"role":"reader","principal":"`+ns+`"}`), n)
+		wantValue := func(want string) {
+			t.Helper()
+			if got := job.wantExit(0, "", "run -once -last-good "+ns+" -- printenv A"); got != want+"\n" {
+				t.Errorf("%s: got %q, want %s", ns, got, want)
+			}
+		}
+		if ns == "expired" {
+			p.until(func(groupView) bool { return true })
+			n.expireKey(t, ns)
+			n.waitForLockOut(t, ns)
+			wantValue("good")
+			continue
+		}
+		p.exit(exitStopped)
+		n.put(t, ns, "OTHER", "1")
+		wantValue("good")
+		n.put(t, ns, "A", "fixed")
+		wantValue("fixed")
+	}
+}

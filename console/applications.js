@@ -65,7 +65,7 @@ const isLatest = (group, {revision}) => group.layers.every(({target}) => target 
 
 /** Describes a group that needs no attention. */
 function describeRollout(group, isRolledBack) {
-  if (group.expired) return describeLockOut(group) + ' Renew it, or revoke its API key to retire the service.'
+  if (group.expired) return describeLockOut(group) + ' Renew it, and start an instance if none runs.'
   if (group.state === 'locked-out') return describeLockOut(group) + ' Restart them with valid credentials.'
   if (group.state === 'complete' && group.failing) return 'No change is rolling out.'
   if (!isRolledBack) return describeProgress(group) + '.'
