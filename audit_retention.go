@@ -154,20 +154,6 @@ func (b *batch) applyTrim(c *command) *result {
 	return &result{rev: b.state.Revision, changed: 1}
 }
 
-// trimmedSince returns how far the audit log has been trimmed, if that has deleted an event after a
-// revision. Unless ns is empty, only its events count.
-func (v *view) trimmedSince(ns string, revision uint64) *trimmedHistory {
-	state := v.appliedState()
-	last := state.Trimmed
-	if ns != "" {
-		last = v.namespace(ns).Trimmed
-	}
-	if last.Rev <= revision {
-		return nil
-	}
-	return &trimmedHistory{Revision: state.Trimmed.Rev, Time: state.TrimmedTime}
-}
-
 // recordTrimmed records in e's namespace that e is being trimmed. If e is the last event of a
 // deleted key, it also purges the key's tombstone.
 func (b *batch) recordTrimmed(e *eventRecord) {

@@ -282,10 +282,16 @@ func startTrimmed(t *testing.T) *node {
 // TestLogAfterRetention checks that log mentions retention if, and only if, its list is incomplete.
 func TestLogAfterRetention(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, startTrimmed(t))
+	n := startTrimmed(t)
+	n.put(t, "younger", "A", "1")
+	limited := newShell(t, n.addKey(t, "young", "reader", "young"), n)
+	if _, _, stderr := limited.run("", "log"); stderr != "" {
+		t.Errorf("got %q for an API key that reads only young", stderr)
+	}
+	s := newShell(t, adminKey, n)
 	for line, want := range map[string]bool{
 		"log old -since 1h": true, "log old A": true, "log busy -since 1 -json": true,
-		"log -since 1h": true, "log old,young": true,
+		"log -since 1h": true, "log old,young": true, "log young,younger": false,
 		"log old -since 1": false, "log young -since 1h": false, "log -since 9": false,
 	} {
 		code, _, stderr := s.run("", strings.Fields(line)...)

@@ -92,8 +92,8 @@ func TestSyncRollingKillDuringRestore(t *testing.T) {
 	}
 }
 
-// TestSyncRollingKillDuringTrial checks that a container which restarts with the last good settings,
-// just after a new process has restored them, is no witness for the change that it had before.
+// TestSyncRollingKillDuringTrial checks that a container which restarts with the last good
+// settings, just after a new process has restored them, is no witness for the change.
 func TestSyncRollingKillDuringTrial(t *testing.T) {
 	t.Parallel()
 	groupTest(t, []string{dbPath}, func(w *groupWorld) {

@@ -1402,3 +1402,26 @@ func (n *node) checkConsistentRead(tb testing.TB, want entryDoc) {
 		tb.Errorf("?consistent on %s: got %v, want %+v", n.id, resp, want)
 	}
 }
+
+// TestHungLeader runs commands against a real cluster whose first address is a leader that has just
+// been suspended. On a busy machine, the other nodes may seem hung too, so it tries again.
+func TestHungLeader(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	attempt := 0
+	eventually(t, waitTimeout, func() error {
+		attempt++
+		leader := c.leader()
+		others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
+		s := newShell(t, adminKey, leader, others[0], others[1])
+		leader.pause()
+		defer leader.resume()
+		for _, line := range []string{"key add k%d", "set web A=%d", "key rm k%d"} {
+			args := strings.Fields(fmt.Sprintf(line, attempt))
+			if code, _, stderr := s.run("", args...); code != 0 {
+				return fmt.Errorf("%s: got %d and %q", args, code, stderr)
+			}
+		}
+		return nil
+	})
+}

@@ -177,7 +177,7 @@ func TestOverrideBesideOutage(t *testing.T) {
 	down.wantOverridden(true)
 }
 
-// TestOverrideThatReachesNoGroup checks that the CLI promises a skipped rollout only if there is one.
+// TestOverrideThatReachesNoGroup checks that the CLI promises only a real skip.
 func TestOverrideThatReachesNoGroup(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)

@@ -249,9 +249,9 @@ func parseIdentities(source string, text []byte) (identities []age.Identity, err
 	}
 	content := strings.TrimSpace(normalizeText(text))
 	if strings.HasPrefix(content, "age-encryption.org/") || strings.HasPrefix(content, armor.Header) {
-		return nil, fmt.Errorf(`%s is encrypted, and Confman cannot ask for a passphrase; use the output of "age -d" instead`, source)
+		return nil, fmt.Errorf(`%s is encrypted, and Confman cannot ask for a passphrase; decrypt it into CONFMAN_AGE_KEY with "age -d"`, source)
 	}
-	return nil, fmt.Errorf("%s is not a private key; expected a line that starts with AGE-SECRET-KEY-", source)
+	return nil, fmt.Errorf("%s is not an age private key; expected a line that starts with AGE-SECRET-KEY-", source)
 }
 
 // credentialPattern matches an age or PEM private key, a generated API key and a JWT, even if a

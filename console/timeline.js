@@ -91,7 +91,7 @@ export function timeline(ns, revision, signal) {
       : revisions.findLastIndex(change => change.revision <= revision)
     const visit = i =>
       go(href(reachesNow && i === revisions.length - 1 ? ns : `${ns}@${revisions[i].revision}`, state.route.key))
-    const describe = i => fill(caption, revisions[i] ? describeRevision(revisions[i]) : 'No changes before this time.')
+    const describe = i => fill(caption, revisions[i] ? describeRevision(revisions[i]) : 'No history before this time.')
     const start = Math.max(0, Math.min(revisions.length - maxTicks, current - maxTicks / 2))
     const shown = revisions.slice(start, start + maxTicks)
 
