@@ -259,18 +259,19 @@ func TestHungFirstNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		hung := "a"
-		hasElected := false // until then, the other node would redirect a write to the hung one
+		var electedAt time.Time
 		transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
-			isRedirected := isMutatingRequest(r) && !hasElected
-			if r.URL.Host == hung || isRedirected {
+			if r.URL.Host == hung {
 				sleepContext(r.Context(), failoverTimeout)
 				return nil, context.DeadlineExceeded
 			}
 			w := httptest.NewRecorder()
-			hasElected = hasElected || r.URL.Query().Has(string(linearizable))
 			w.Header().Set("Confman-Node", r.URL.Host)
-			if r.URL.Path == "/missing" {
+			needsLeader := isMutatingRequest(r) || r.URL.Query().Has(string(linearizable))
+			if needsLeader && time.Now().Before(electedAt) {
+				http.Error(w, `{"detail":"no leader","outcome":"not-applied"}`, http.StatusServiceUnavailable)
+			} else if r.URL.Path == "/missing" {
 				w.WriteHeader(http.StatusNotFound)
 			}
 			resp := w.Result()
@@ -283,7 +284,6 @@ func TestHungFirstNode(t *testing.T) {
 			"a failed read": func(c *apiClient) { c.read(t.Context(), newGetRequest("/missing"), preferLinearizable) },
 		} {
 			hung = "a"
-			hasElected = false
 			c := &apiClient{urls: []string{"https://a", "https://b"}, http: &http.Client{Transport: transport}}
 			start := time.Now()
 			before(c)
@@ -294,9 +294,13 @@ func TestHungFirstNode(t *testing.T) {
 
 			time.Sleep(time.Minute) // as at a prompt
 			hung = "b"
-			hasElected = false
+			electedAt = time.Now().Add(2 * time.Second)
 			if _, err := c.changeCluster(t.Context(), newRequest(http.MethodDelete, "/node")); err != nil {
 				t.Errorf("after a pause: %v", err)
+			}
+			electedAt = time.Now().Add(2 * time.Second)
+			if _, err := c.read(t.Context(), newGetRequest("/"), linearizable); err != nil {
+				t.Errorf("during an election: %v", err)
 			}
 		}
 	})
