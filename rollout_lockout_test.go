@@ -81,13 +81,17 @@ func TestRolloutLockOut(t *testing.T) {
 					t.Fatal(resp)
 				}
 				n.waitForLockOut(t, test.ns)
+				phrase := test.ns + " no longer has access"
+				if test.ns == "expired" {
+					phrase = "has expired"
+				}
 				for _, args := range [][]string{{"set", test.ns, "B=1", "-wait", "1m", "-rollback"}, {"programs", test.ns}, {"status"}} {
 					want := 0
 					if test.ns == "expired" && args[0] == "set" {
 						want = 1
 					}
 					code, _, stderr := newShell(t, adminKey, n).run("", args...)
-					isOnlyNamed := strings.Contains(stderr, test.ns) && !strings.Contains(stderr, "failed at "+test.ns)
+					isOnlyNamed := strings.Contains(stderr, phrase) && !strings.Contains(stderr, "failed at "+test.ns)
 					if code != want || !isOnlyNamed {
 						t.Errorf("%s: got status %d and %q, want %d and only the lock-out", args[0], code, stderr, want)
 					}
