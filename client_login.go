@@ -658,7 +658,7 @@ func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Ce
 	}
 
 	anonymous := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
-	anonymous.preferredAt = c.preferredAt // its probe would count as a failed authentication
+	anonymous.preferredAt = c.preferredAt // its ping would count as a failed authentication
 	_, err := anonymous.do(ctx, newGetRequest("/api"))
 	if _, responded := errors.AsType[*apiError](err); err != nil && !responded { // a 404 is expected
 		return nil, err

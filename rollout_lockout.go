@@ -129,8 +129,9 @@ func (r groupRecord) expectsCheckIn() bool {
 // that no longer concerns any instance.
 func (g *trackedGroup) wouldMisleadNextLeader() bool {
 	hasOtherKeys := !slices.Equal(g.credential.KeyIDs, g.storedCredential.KeyIDs)
-	hasVoidExpiry := g.credential.NotAfter.IsZero() && !g.storedCredential.NotAfter.IsZero()
-	return hasOtherKeys || hasVoidExpiry && g.expectsCheckIn()
+	hasObsoleteExpiry := g.credential.NotAfter.IsZero() && !g.storedCredential.NotAfter.IsZero()
+	wouldSeemExpired := hasObsoleteExpiry && g.expectsCheckIn()
+	return hasOtherKeys || wouldSeemExpired
 }
 
 // mayHaveExpired reports whether a new leader has yet to learn if the credential has been renewed.

@@ -330,3 +330,18 @@ func (w *expiryWorld) meet(fate, credential string) {
 		w.isAlive = false
 	}
 }
+
+// TestWaitDuringUnknownExpiry checks that a short -wait neither succeeds nor rolls back while a new
+// leader cannot tell whether a token has been renewed.
+func TestWaitDuringUnknownExpiry(t *testing.T) {
+	t.Parallel()
+	w := newExpiryWorld()
+	w.stored.NotAfter = time.Now().Add(-time.Second)
+	w.changeLeader()
+	list := rolloutList{Known: true}
+	new(raftNode).listGroup(&list, w.group, 0, 2)
+	r := release{ns: "web", revision: 2}.judge(nil, nil, list, true)
+	if r.failure() == "" || r.isUnsuccessful() {
+		t.Errorf("got the failure %q and a rollback: %t; want only a failure", r.failure(), r.isUnsuccessful())
+	}
+}
