@@ -172,6 +172,9 @@ func TestKubernetesSyncRolling(t *testing.T) {
 			s.cluster.leader().put(s.t, s.ns, "A", "crash")
 			s.sync.waitForLog("(?s)restoring.*restarting") // its rollout has yet to end
 			s.killSync()
+			// If the controller lags, it keeps the crashing pod, whose next three crashes take minutes.
+			// TestSyncRestartAfterRestore covers that.
+			s.waitAvailable()
 			fault(s)
 			s.start("secret/web NS")
 			s.sync.waitForLog("(?s)restoring.*is up to date")
