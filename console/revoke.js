@@ -44,7 +44,8 @@ async function instanceSteps(principal) {
 async function remainingSteps({name, principal}, others) {
   const [book, issued, instances] =
     await Promise.all([getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal)])
-  const rules = sharingRulesIn(book), own = others.filter(key => key.principal === principal && !key.through)
+  const rules = sharingRulesIn(book)
+  const own = others.filter(key => key.principal.toLowerCase() === principal.toLowerCase() && !key.through)
   const names = keys => mono(keys.map(key => key.name).join(', '))
   const isHolder = recipient => [name, principal].some(other => other.toLowerCase() === recipient.toLowerCase())
   const recipients = new Set([...rules.map(rule => rule.name), ...book.map(({key}) => key)].filter(isHolder))
