@@ -410,9 +410,9 @@ func (v *view) temporaryValues(ns string, changes []change) (values []temporaryV
 }
 
 // addTemporary reports values that a write leaves to their pending reverts.
-func (e *responseExtras) addTemporary(values []temporaryValue) {
+func (e *responseExtras) addTemporary(values []temporaryValue, mayKeep bool) {
 	e.Temporary = values
 	for _, t := range values {
-		e.Notes = append(e.Notes, t.note())
+		e.Notes = append(e.Notes, t.note(mayKeep))
 	}
 }

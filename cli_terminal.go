@@ -149,13 +149,31 @@ func diffValues(before, after map[string]typedValue) (diffs []difference) {
 	return diffs
 }
 
-// sanitize replaces control characters if standard output is a terminal, which prevents escape
-// sequence injection.
+// sanitize applies makeVisible if standard output is a terminal.
 func sanitize(s string) string {
 	if !isTerminal(os.Stdout) {
 		return s
 	}
-	return replaceControls(s)
+	return makeVisible(s)
+}
+
+// makeVisible prepares text for a terminal. It replaces control characters, which prevents escape
+// sequence injection, and the characters without a glyph, so that different keys look different.
+func makeVisible(s string) string {
+	var previous rune
+	return strings.Map(func(r rune) rune {
+		isModifier := unicode.In(r, unicode.Join_Control, unicode.Variation_Selector)
+		isPartOfGlyph := isModifier && previous > unicode.MaxLatin1 // as in emoji and in Persian
+		if hasNoGlyph(r) && !isPartOfGlyph {
+			r = '·'
+		}
+		previous = r
+		return r
+	}, replaceControls(s))
+}
+
+func hasNoGlyph(r rune) bool {
+	return unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
 // replaceControls replaces invalid UTF-8, and all control characters except newline and tab.
@@ -168,7 +186,7 @@ func replaceControls(s string) string {
 	}, s)
 }
 
-// A safeWriter replaces control characters if its file is a terminal, and otherwise writes the
+// A safeWriter applies makeVisible if its file is a terminal, and otherwise writes the
 // exact bytes. Each write must consist of whole characters.
 type safeWriter struct{ file *os.File }
 
@@ -179,7 +197,7 @@ func (w safeWriter) Write(b []byte) (int, error) {
 	if !isTerminal(w.file) {
 		return w.file.Write(b)
 	}
-	if _, err := w.file.WriteString(replaceControls(string(b))); err != nil {
+	if _, err := w.file.WriteString(makeVisible(string(b))); err != nil {
 		return 0, err
 	}
 	return len(b), nil

@@ -515,7 +515,8 @@ func (c *request) importParsed(w write, parsed parsedFile) error {
 	prune := c.r.Method == http.MethodPut
 	w.isTransfer = true
 	var listed keyMatcher // by the last plan
-	w.restates = func(v *view, key string) bool { return prune || listed(v, key) }
+	namesEveryKey := prune && w.isOverride
+	w.restates = func(v *view, key string) bool { return namesEveryKey || listed(v, key) }
 	return c.updateKeys(w, func(v *view) (changes []change, extras responseExtras, err error) {
 		stored, err := v.importTarget(c.ns, parsed, prune)
 		if err != nil {
@@ -529,8 +530,8 @@ func (c *request) importParsed(w write, parsed parsedFile) error {
 		if err != nil {
 			return nil, extras, err
 		}
-		extras.addTemporary(v.temporaryValues(c.ns, changes))
-		if w.isOverride {
+		extras.addTemporary(v.temporaryValues(c.ns, changes), c.caller.can(admin, c.ns))
+		if w.isOverride || w.isProposal {
 			listed = keysOf(changes)
 		}
 

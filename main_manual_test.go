@@ -401,7 +401,7 @@ func TestManualSlack(t *testing.T) {
 		var message struct{ Text string }
 		err := json.NewDecoder(r.Body).Decode(&message)
 		io.Copy(io.Discard, r.Body)
-		if err != nil || message.Text != `ana config.set web A a "b"` || r.Header.Get("Content-Type") != "application/json" {
+		if err != nil || message.Text != `ana config.set web &lt;!channel&gt; a &amp; "b"` || r.Header.Get("Content-Type") != "application/json" {
 			t.Errorf("the webhook got %q as %s, %v", message.Text, r.Header.Get("Content-Type"), err)
 		}
 		switch r.URL.Path {
@@ -421,7 +421,7 @@ func TestManualSlack(t *testing.T) {
 			cmd.Args[2] = strings.Replace(script, "--max-time 30", "--max-time 1", 1)
 		}
 		cmd.Env = append(os.Environ(), "SLACK_URL="+webhook.URL+path)
-		cmd.Stdin = strings.NewReader(`{"actor":"ana","action":"config.set","namespace":"web","key":"A","comment":"a \"b\""}`)
+		cmd.Stdin = strings.NewReader(`{"actor":"ana","action":"config.set","namespace":"web","key":"<!channel>","comment":"a & \"b\""}`)
 		cmd.Run()
 		if cmd.ProcessState.ExitCode() != want {
 			t.Errorf("%s: got %v, want exit status %d", path, cmd.ProcessState, want)
@@ -441,7 +441,8 @@ func TestManualProposalMessage(t *testing.T) {
 	})
 	n := startCluster(t, 1).nodes[0]
 	n.put(t, "web", "A", "1")
-	id := n.propose(t, adminKey, "web", `{"A":"2"}`)
+	out := newShell(t, adminKey, n).wantExit(0, "", "set web A=2 -propose -m <!channel>&<https://example.com|ticket>")
+	id := found(out, `proposal (\d+)`)[0]
 	n.request(t, "DELETE", proposalPath(id), "")
 	for _, e := range n.auditLog(t, "") {
 		cmd := exec.Command("sh", "-c", script)
@@ -454,7 +455,7 @@ func TestManualProposalMessage(t *testing.T) {
 	if len(messages) != 1 {
 		t.Fatalf("got %d messages, want 1", len(messages))
 	}
-	mustContain(t, <-messages, "ops@test", "web", "confman approve "+id)
+	mustContain(t, oneLine.Replace(<-messages), "ops@test", "web", "confman approve "+id, "&lt;!channel&gt;&amp;&lt;https://example.com|ticket&gt;")
 }
 
 // A manualClient is a process that runs the client in docs/http.md.

@@ -548,6 +548,13 @@ func readLabel(secret string) label {
 	return r.label
 }
 
+// readHeader returns the decoded age header of a secret, or "" if it is corrupt. Unlike the armored
+// text, it is the same for every copy of a ciphertext.
+func readHeader(secret string) string {
+	header, _ := age.ExtractHeader(armor.NewReader(strings.NewReader(secret)))
+	return string(header)
+}
+
 // maxLabelRecipients is age's limit on stanzas, so a longer label cannot be true.
 const maxLabelRecipients = 1024
 

@@ -1,5 +1,6 @@
 // This file reports who can decrypt what: the recipients of a namespace, the list of secrets, and
-// the notes on secrets that a write restores or copies. It refuses nothing; secret_sharing.go does.
+// the notes on secrets that a write restores, copies or proposes. It refuses nothing;
+// secret_sharing.go does.
 
 package main
 
@@ -175,17 +176,22 @@ func (c *request) keyOwners(v *view) ownerLookup {
 	}
 }
 
+// audienceAfter returns who should be able to decrypt the secrets of ns once changes are applied.
+func (c *request) audienceAfter(v *view, ns string, changes []change) audience {
+	list := v.valueOrEmpty(ns, recipientsKey)
+	if i := slices.IndexFunc(changes, func(ch change) bool { return ch.Key == recipientsKey }); i >= 0 {
+		list = *cmp.Or(changes[i].Value, new(""))
+	}
+	return c.s.directory(v).rules.recipientsOf(ns, list).audience(ns, c.keyOwners(v))
+}
+
 // restoredSecretNotes describes the ciphertexts that changes take unchanged from source: who can
 // decrypt them without being a recipient of the request's namespace, and which recipients cannot.
 func (c *request) restoredSecretNotes(v *view, source reference, changes []change) (notes responseExtras) {
 	if !slices.ContainsFunc(changes, change.isSecret) {
 		return notes
 	}
-	list := v.valueOrEmpty(c.ns, recipientsKey)
-	if i := slices.IndexFunc(changes, func(ch change) bool { return ch.Key == recipientsKey }); i >= 0 {
-		list = *cmp.Or(changes[i].Value, new(""))
-	}
-	intended := c.s.directory(v).rules.recipientsOf(c.ns, list).audience(c.ns, c.keyOwners(v))
+	intended := c.audienceAfter(v, c.ns, changes)
 
 	var secrets, unlabelled []string
 	gained, lost := grouping{}, grouping{}
@@ -239,4 +245,120 @@ func describeAccess(all []access, selected func(access) bool) string {
 		names = append(names, fmt.Sprintf("a group of %d unknown public keys", unknown))
 	}
 	return joinKeys(names)
+}
+
+// describeProposedSecrets returns what the headers of a proposal's secrets reveal, and which
+// validation rules they skip. An author who cannot decrypt a secret cannot alter its header either,
+// so a ciphertext from the history or from another key keeps its label.
+func (c *request) describeProposedSecrets(v *view, ns string, changes []change, rules []*ruleSet) (secrets []proposedSecret) {
+	var proposed, stored []secretOrigin
+	for _, ch := range changes {
+		if ch.isSecret() {
+			proposed = append(proposed, newSecretOrigin(ch.Key, *ch.Value))
+		}
+	}
+	if proposed == nil {
+		return nil
+	}
+	for r := range v.entries(ns, "", "") {
+		if r.isSecret() {
+			stored = append(stored, newSecretOrigin(r.name(), r.entry().Value))
+		}
+	}
+
+	intended := c.audienceAfter(v, ns, changes)
+	for _, origin := range proposed {
+		secret := proposedSecret{Key: origin.key}
+		secret.Findings = slices.Concat(
+			origin.checkAge(stored),
+			origin.checkReuse(stored, proposed),
+			origin.checkAccess(intended),
+			c.skippedRules(ns, origin.key, rules),
+		)
+		if !origin.label.setAt.IsZero() {
+			secret.SetAt = formatTime(origin.label.setAt.UnixNano())
+		}
+		secrets = append(secrets, secret)
+	}
+	return secrets
+}
+
+// A secretOrigin identifies the value of a secret, as far as that is possible without decrypting it.
+type secretOrigin struct {
+	key      string
+	variable string // the same for every spelling of key
+	header   string
+	label    label
+}
+
+func newSecretOrigin(key, secret string) secretOrigin {
+	return secretOrigin{key, envName(nestedKey(key)), readHeader(secret), readLabel(secret)}
+}
+
+func (o secretOrigin) isCopyOf(other secretOrigin) bool {
+	return o.header != "" && o.header == other.header
+}
+
+// checkAge finds out whether a proposed secret was set before the one that it replaces.
+func (o secretOrigin) checkAge(stored []secretOrigin) []finding {
+	isNewer := func(current secretOrigin) bool {
+		return current.variable == o.variable && current.label.setAt.After(o.label.setAt)
+	}
+	if o.label.setAt.IsZero() || !slices.ContainsFunc(stored, isNewer) {
+		return nil
+	}
+	return []finding{{codeOlder, "it is older than the current value"}}
+}
+
+// checkReuse finds the keys that have a proposed secret already, or would get it too.
+func (o secretOrigin) checkReuse(stored, proposed []secretOrigin) (found []finding) {
+	var copies, reencryptions, siblings []string
+	for _, other := range stored {
+		if o.isCopyOf(other) {
+			copies = append(copies, other.key)
+		} else if o.label.claimsSameValue(other.label) {
+			reencryptions = append(reencryptions, other.key)
+		}
+	}
+	for _, other := range proposed {
+		if o.isCopyOf(other) && o.key != other.key {
+			siblings = append(siblings, other.key)
+		}
+	}
+	add := func(text string, keys []string) {
+		if keys != nil {
+			found = append(found, finding{codeReused, text + truncate(joinFirst(keys, maxNamedKeys), 500)})
+		}
+	}
+	add("it is a copy of the secret in ", copies)
+	add("its label, which can be forged, claims the same value as ", reencryptions)
+	add("it is also proposed for ", siblings)
+	return found
+}
+
+// checkAccess returns the findings that a proposed secret would have once it is stored, without the
+// advice that is for the owner of a stored one.
+func (o secretOrigin) checkAccess(intended audience) (found []finding) {
+	_, all := intended.check(o.label)
+	for _, f := range all {
+		if f.Code != codeUnnamedRecipient {
+			found = append(found, finding{f.Code, strings.TrimPrefix(f.Text, rotateAdvice)})
+		}
+	}
+	return found
+}
+
+// skippedRules names the validation rules for a key that gets a secret. A proposer can learn them
+// from a refusal anyway, but a reader needs access to their namespace.
+func (c *request) skippedRules(ns, key string, rules []*ruleSet) (found []finding) {
+	for _, set := range coveringRules(rules, ns) {
+		if !c.caller.can(proposer, ns) && !c.caller.can(reader, set.ns) {
+			continue
+		}
+		for _, rule := range set.byName[envName(key)] {
+			text := fmt.Sprintf("as a secret, it skips its validation rule in %s: %s", set.ns, cmp.Or(truncate(rule, 200), "empty"))
+			found = append(found, finding{codeRuleSkipped, text})
+		}
+	}
+	return found
 }

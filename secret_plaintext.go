@@ -83,7 +83,7 @@ func (s *server) checkStaysEncrypted(p *pendingWrite) error {
 		return nil
 	}
 	check := func(v *view) error {
-		if err := v.checkPendingReverts(cmd); err != nil {
+		if err := v.checkPendingReverts(cmd, p.caller); err != nil {
 			return err
 		}
 		found := v.plaintextForSecrets(cmd.NS, cmd.Changes, nil)
@@ -112,7 +112,7 @@ func (s *server) checkStaysEncrypted(p *pendingWrite) error {
 
 // checkPendingReverts refuses a secret if the revert of an earlier change would bring back plaintext
 // under another spelling. It must do so now, because replicas apply a revert without any check.
-func (v *view) checkPendingReverts(cmd *command) error {
+func (v *view) checkPendingReverts(cmd *command, who caller) error {
 	if !slices.ContainsFunc(cmd.Changes, change.isSecret) {
 		return nil
 	}
@@ -127,9 +127,13 @@ func (v *view) checkPendingReverts(cmd *command) error {
 		for key, prior := range r.Keys {
 			isPlaintext := change{Value: prior.Value}.isPlaintext()
 			if r.Namespace == cmd.NS && isPlaintext && !isWritten[key] && secrets.find(key) != nil {
+				advice := "wait for that revert"
+				if who.can(admin, cmd.NS) {
+					advice = fmt.Sprintf(`run "confman keep %d" first`, r.revision)
+				}
 				return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: fmt.Sprintf(
 					`nothing was changed, because KeepSecretsEncrypted refuses a secret whose variable is due to revert to `+
-						`the plaintext %s; run "confman keep %d" first`, truncate(key, 100), r.revision)}
+						`the plaintext %s; %s`, truncate(key, 100), advice)}
 			}
 		}
 	}

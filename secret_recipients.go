@@ -269,7 +269,15 @@ const (
 	codePlaintext        stableCode = "plaintext"
 
 	codeInvalidRecipients stableCode = "invalid-recipients"
+
+	// Only in a proposal.
+	codeOlder       stableCode = "older"
+	codeReused      stableCode = "reused"
+	codeRuleSkipped stableCode = "rule-skipped"
 )
+
+// rotateAdvice starts the text of a finding with codeRotate.
+const rotateAdvice = "rotate: "
 
 // A keyOwner is what a caller may know about the public key with a fingerprint.
 type keyOwner struct {
@@ -356,11 +364,11 @@ func (a audience) check(secret label) (all []access, found []finding) {
 	}
 	switch {
 	case former != nil:
-		add(codeRotate, "rotate: %s can still decrypt it", join(former))
+		add(codeRotate, rotateAdvice+"%s can still decrypt it", join(former))
 	case hidden > 0:
-		add(codeRotate, "rotate: an unknown public key can decrypt it")
+		add(codeRotate, rotateAdvice+"an unknown public key can decrypt it")
 	case secret.mustRotate:
-		add(codeRotate, "rotate: this value was plaintext, or a former recipient could decrypt it")
+		add(codeRotate, rotateAdvice+"this value was plaintext, or a former recipient could decrypt it")
 	}
 	if unnamed != nil {
 		add(codeUnnamedRecipient, "no name for %s", join(unnamed))

@@ -27,7 +27,7 @@ func TestApprovalModel(t *testing.T) {
 	outcomes := []string{
 		"written", "write refused", "proposed", "proposal refused", "approved", "approved with a secret", "rejected",
 		"rejection refused", "not an approver", "own by principal", "own by another name", "closed",
-		"key modified", "recipients changed", "namespace deleted",
+		"key modified", "recipients changed", "namespace deleted", "temporary value",
 	}
 	isRare := func(outcome string) bool { return m.seen[outcome] < 2 }
 	steps := slowRounds(5000, 50_000)
@@ -294,6 +294,31 @@ func (m *approvalModel) randomWrite(ns string) modelWrite {
 	}...)
 }
 
+// repeatingWrite returns a write that changes one key and repeats the value of another, and reports
+// whether that value is due to revert. The others repeat none, because their values are unique.
+func (m *approvalModel) repeatingWrite(ns string) (_ modelWrite, isTemporary bool) {
+	config := "/api/v1/config/" + ns
+	key := pickOne(m.rand, "level", "host", "port")
+	var current entry
+	json.Unmarshal(m.n.request(m.t, "GET", config+"/"+key, "").body, &current)
+	if current.Type != "string" {
+		return m.randomWrite(ns), false
+	}
+	for _, item := range m.n.listAll(m.t, "/api/v1/reverts", url.Values{}) {
+		var r pendingRevert
+		json.Unmarshal(item, &r)
+		isTemporary = isTemporary || r.Revision == current.Revision
+	}
+	m.counter++
+	body := func(format string) string { return fmt.Sprintf(format, key, current.Value, m.counter) }
+	return pickOne(m.rand, []modelWrite{
+		{"PATCH", config + "?", body(`{%q:%q,"extra":%d}`)},
+		{"PATCH", config + "?raw", body("%s=%s\nextra=%d\n")},
+		{"PUT", config + "?raw&format=json", body(`{%q:%q,"extra":%d}`)},
+		{"POST", "/api/v1/batch/" + ns + "?", body(`{"changes":{%q:{"value":%q},"extra":{"value":"%d","ifRevision":0}}}`)},
+	}...), isTemporary
+}
+
 func (m *approvalModel) send(who *modelCredential, w modelWrite) *httpResponse {
 	return mustDo(m.t, w.method, m.n.url+w.target, who.secret(), w.body)
 }
@@ -327,6 +352,10 @@ func (m *approvalModel) write(who *modelCredential, ns string) {
 // propose sends a write with ?propose, and compares the proposal with an admin's dry run.
 func (m *approvalModel) propose(who *modelCredential, ns string) {
 	w := m.randomWrite(ns)
+	repeatsTemporary := false
+	if m.rand.IntN(4) == 0 {
+		w, repeatsTemporary = m.repeatingWrite(ns)
+	}
 	proposed := modelWrite{w.method, w.target + "&propose", w.body}
 	switch {
 	case who.roles[ns] < proposer:
@@ -342,6 +371,11 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 	resp := m.send(who, proposed)
 	if dryRun.status != http.StatusOK || len(decodeDiff(m.t, dryRun)) == 0 {
 		m.wantRefused("nothing to propose", resp, dryRun.status)
+		return
+	}
+
+	if repeatsTemporary {
+		m.wantRefused("temporary value", resp, http.StatusConflict)
 		return
 	}
 

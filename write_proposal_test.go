@@ -16,6 +16,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"filippo.io/age"
+	"filippo.io/age/armor"
 )
 
 // propose opens a proposal for a patch, and returns its ID.
@@ -265,7 +268,7 @@ func TestProposalLostResponses(t *testing.T) {
 		}
 	}
 	wantOutput(author, "set web A=2 B=2 -propose -revert 1h", "proposal 2")
-	wantOutput(bo, "approve 2 -y", "2 changed, revision 3", "confman keep 3")
+	wantOutput(bo, "approve 2 -y", "2 changed, revision 3", "reverts at")
 	wantOutput(author, "undo web 3 -y -propose", "proposal 5")
 	wantOutput(bo, "reject 5", "rejected proposal 5")
 }
@@ -365,4 +368,224 @@ func TestApprovalShowsLostEncryption(t *testing.T) {
 	author := newShell(t, adminKey, n)
 	author.wantExit(0, "old", "set web -secret TOKEN")
 	bo.wantExit(0, "", "approve -y -show "+n.propose(t, adminKey, "web", `{"TOKEN":"new"}`), "- TOKEN=old", "TOKEN becomes plaintext")
+}
+
+// wantFindings checks the codes of the findings about each secret of a proposal, as in
+// "A: older rotate; B:".
+func (n *node) wantFindings(t *testing.T, id, want string) {
+	t.Helper()
+	var secrets []string
+	for _, secret := range n.proposal(t, id).Secrets {
+		text := secret.Key + ":"
+		for _, f := range secret.Findings {
+			text += " " + string(f.Code)
+		}
+		secrets = append(secrets, text)
+	}
+	if got := strings.Join(secrets, "; "); got != want {
+		t.Errorf("got the findings %q, want %q", got, want)
+	}
+}
+
+// TestProposedSecrets checks what an approver learns about a secret without decrypting it.
+func TestProposedSecrets(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	author := newShell(t, adminKey, n)
+	bo := newShell(t, boKey, n)
+	proposeWith := func(stdin, line string) string {
+		return found(author.wantExit(0, stdin, line+" -propose"), `proposal (\d+)`)[0]
+	}
+	proposeValues := func(values map[string]string) string {
+		patch, _ := json.Marshal(values)
+		return n.propose(t, adminKey, "web", string(patch))
+	}
+	leaver := newIdentity(t).Recipient().String()
+	own := author.newAgeKey("own")
+	n.put(t, namesNamespace, "lee", leaver)
+	n.put(t, "web", recipientsKey, own+" "+leaver)
+	author.wantExit(0, "first", "set web -secret DB_PASSWORD")
+	first := n.get(t, "web", "DB_PASSWORD")
+	n.put(t, "web", recipientsKey, own)
+	author.wantExit(0, "second", "set web -secret DB_PASSWORD")
+	second := n.get(t, "web", "DB_PASSWORD")
+
+	rotation := proposeWith("third", "set web -secret DB_PASSWORD")
+	n.wantFindings(t, rotation, "DB_PASSWORD:")
+
+	undo := proposeWith("", fmt.Sprint("undo web -y ", second.Revision))
+	n.wantFindings(t, undo, "DB_PASSWORD: older rotate")
+	for _, secret := range n.proposal(t, undo).Secrets {
+		if want := formatTime(readLabel(first.Value).setAt.UnixNano()); secret.SetAt != want {
+			t.Errorf("got the time %q, want %s", secret.SetAt, want)
+		}
+		for _, f := range secret.Findings {
+			bo.wantExit(0, "", "proposals "+undo, f.Text)
+		}
+	}
+	if _, _, stderr := bo.run("", "approve", undo); strings.Count(stderr, "lee") != 1 {
+		t.Errorf("got %q, want the former recipient named once", stderr)
+	}
+
+	spellings := []string{second.Value, second.Value + "\n", "\n" + second.Value, strings.ReplaceAll(second.Value, "\n", "\r\n")}
+	for _, ciphertext := range spellings {
+		id := proposeValues(map[string]string{"ANALYTICS_TOKEN": ciphertext})
+		n.wantFindings(t, id, "ANALYTICS_TOKEN: reused")
+		bo.wantExit(1, "", "approve "+id, "DB_PASSWORD")
+	}
+	n.wantFindings(t, proposeValues(map[string]string{"DB_PASSWORD": second.Value + "\n"}), "DB_PASSWORD: reused")
+	n.wantFindings(t, proposeValues(map[string]string{"db/password": first.Value}), "db/password: older rotate")
+	third := n.proposal(t, rotation).Changes[0].To.Value
+	n.wantFindings(t, proposeValues(map[string]string{"A": third, "B": third}), "A: reused; B: reused")
+
+	n.put(t, "api", recipientsKey, own)
+	author.wantExit(0, "other", "set api -secret TOKEN")
+	n.wantFindings(t, proposeValues(map[string]string{"TOKEN": n.get(t, "api", "TOKEN").Value}), "TOKEN: foreign")
+
+	// Only the header identifies a secret that another tool has encrypted.
+	var unlabelled strings.Builder
+	armored := armor.NewWriter(&unlabelled)
+	w, _ := age.Encrypt(armored, newIdentity(t).Recipient())
+	w.Close()
+	armored.Close()
+	n.put(t, "web", "LEGACY", unlabelled.String())
+	n.wantFindings(t, proposeValues(map[string]string{"A": unlabelled.String() + "\n"}), "A: reused unchecked")
+	n.request(t, "DELETE", "/api/v1/config/web/LEGACY", "")
+
+	// The history has the ciphertext from before a re-encryption.
+	author.wantExit(0, "", "share web -y cy "+newIdentity(t).Recipient().String())
+	n.wantFindings(t, proposeValues(map[string]string{"A": second.Value}), "A: reused cannot-decrypt")
+
+	n.patch(t, "rules", `{"RULES_FOR":"web","db/pool":"1..100"}`)
+	pool := proposeWith("9000", "set web -secret DB_POOL")
+	n.wantFindings(t, pool, "DB_POOL: rule-skipped")
+	bo.wantExit(1, "", "approve "+pool, "1..100")
+	resp := mustDo(t, "GET", n.url+proposalPath(pool), n.addKey(t, "web", "reader", "web"), "")
+	if resp.status != http.StatusOK || strings.Contains(string(resp.body), "1..100") {
+		t.Errorf("a reader of only web got %v, want the proposal without the rule", resp)
+	}
+}
+
+// numberedLines returns a value with the lines "host-1" and so on.
+func numberedLines(count int) string {
+	var lines []string
+	for i := range count {
+		lines = append(lines, fmt.Sprint("host-", i+1))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func TestApprovalOnTerminal(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	bo := newShell(t, boKey, n)
+	before := numberedLines(150)
+	after := strings.Replace(before, "host-75\n", "evil\n", 1)
+	n.put(t, "web", "HOSTS", before)
+	patch, _ := json.Marshal(map[string]string{"HOSTS": after, "MOTD": "hello\n+ LEVEL=info\nbye", "HOST\u200b": "b"})
+	id := n.propose(t, adminKey, "web", string(patch))
+
+	out := bo.wantInTerminal(1, "", replyTo(defaultNo, "n\n"), "approve", id)
+	if got := strings.Join(found(out, `host-(\d+)`), " "); got != "72 73 74 75 76 77 78" {
+		t.Errorf("got the lines %s, want three on each side of 75", got)
+	}
+	if got := found(out, `(?m)^ +[-+] .*(host-\d+|evil)`); !slices.Equal(got, []string{"evil", "host-75"}) {
+		t.Errorf("got the marked lines %q, want the removed and the added one", got)
+	}
+	if strings.Contains(out, "\n+ LEVEL") || strings.Contains(out, "\u200b") {
+		t.Errorf("a line passes for another key: %q", out)
+	}
+	mustContain(t, found(out, `(.*)\[y/N\]`)[0], "HOSTS", "MOTD", `HOST\u200b`)
+
+	bo.wantExit(0, "", "approve -y "+id, "- HOSTS='"+before+"'\n+ HOSTS='"+after+"'\n", "+ HOST\u200b=b\n", `HOST\u200b`)
+	const words = "\U0001F469\u200d\U0001F4BB \u2764\ufe0f \u0645\u06cc\u200c\u0631\u0648\u0645"
+	n.put(t, "web", "WORDS", words)
+	for _, line := range []string{"get web -map", "log web"} {
+		if out := bo.wantInTerminal(0, "HOST·", nil, strings.Fields(line)...); !strings.Contains(out, words) {
+			t.Errorf("%s: got %q, want the joiners of %q", line, out, words)
+		}
+	}
+	bo.wantExit(0, "", "log web", "HOST\u200b")
+}
+
+// TestApproverSeesEveryChangedLine applies what a terminal shows to the old value, which must
+// yield the new one.
+func TestApproverSeesEveryChangedLine(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	randomLine := func() string {
+		return pickOne(r, "", "}", "a", "a ", "+ B=1", "@@ -1,1 +1,1 @@", "  - | a", `\`, fmt.Sprint(r.IntN(50)), fmt.Sprint(r.Int()))
+	}
+	for range 2000 {
+		var from, to []string
+		for range 2 + r.IntN(40) {
+			line := randomLine()
+			from = append(from, line)
+			if r.IntN(20) > 0 {
+				to = append(to, line)
+			}
+			if r.IntN(20) == 0 || to == nil {
+				to = append(to, randomLine())
+			}
+		}
+		shown := formatForApprover(difference{"A", &entry{Value: strings.Join(from, "\n")}, &entry{Value: strings.Join(to, "\n")}})
+
+		var got []string
+		next := 0 // in from
+		for _, line := range strings.Split(strings.TrimSpace(shown), "\n")[1:] {
+			var start int
+			if _, err := fmt.Sscanf(line, "  @@ -%d", &start); err == nil {
+				got = append(got, from[next:start-1]...)
+				next = start - 1
+				continue
+			}
+			margin, text, _ := strings.Cut(strings.TrimRight(line, " "), "|")
+			if margin != "  - " {
+				got = append(got, strings.TrimSuffix(strings.TrimPrefix(text, " "), "⏎"))
+			}
+			if margin != "  + " {
+				next++
+			}
+		}
+		if got = append(got, from[next:]...); !slices.Equal(got, to) {
+			t.Fatalf("from %q to %q, got:\n%s", from, to, shown)
+		}
+	}
+}
+
+// TestApprovalWarnsOfStalledGroups checks that an approver hears of -now while it can still be used.
+func TestApprovalWarnsOfStalledGroups(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	for name, trouble := range map[string]func(p *playedInstance, ns string){
+		"healthy": nil,
+		"down":    func(p *playedInstance, _ string) { p.exit(exitFailed) },
+		"paused": func(p *playedInstance, ns string) {
+			n.put(p.tb, ns, "OFF", "maybe")
+			p.in.Tried = p.latest()
+			p.in.Outcome = trialUnclear
+			p.until(func(groupView) bool {
+				return n.rollouts(p.tb, adminKey, "namespace="+ns).Items[0].State == rolloutPaused
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n.put(t, name, "OFF", "no")
+			p := playInstance(t, n, n.addKey(t, name+"-hosts", "app", name), name)
+			n.waitForWarmUp(t)
+			if trouble != nil {
+				trouble(p, name)
+			}
+			bo := newShell(t, boKey, n)
+			id := n.propose(t, adminKey, name, `{"OFF":"yes"}`)
+			_, _, stderr := bo.run("", "approve", id) // without a terminal, it stops at the prompt
+			warns := strings.Contains(stderr, name+"-hosts") && strings.Contains(stderr, "-now")
+			if warns != (trouble != nil) {
+				t.Errorf("got %q", stderr)
+			}
+			if code, _, stderr := bo.run("", "approve", "-y", "-now", id); code != 0 || strings.Contains(stderr, name+"-hosts") {
+				t.Errorf("with -now: got exit code %d, %q", code, stderr)
+			}
+		})
+	}
 }
