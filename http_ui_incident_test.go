@@ -162,7 +162,7 @@ func TestConsoleDeliverNow(t *testing.T) {
 	p.waitText("Deliver now", ".rollout")
 	p.checkView("card with pending changes")
 	p.click("Deliver now")
-	p.waitText("LEVEL off → on OLD old → deleted TOKEN new (secret)", ".diff-list")
+	p.waitText("LEVEL off → on OLD old → deleted TOKEN added (secret)", ".diff-list")
 	p.checkView("delivery")
 	latest := n.put(t, ns, "LATE", "late").Revision
 	p.click("Deliver now in production")

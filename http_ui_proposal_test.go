@@ -96,6 +96,10 @@ func TestConsoleApproval(t *testing.T) {
 	ana.visit("#/" + ns)
 	ana.waitText("ana proposes a change to DB_PASSWORD, LEVEL", "#proposals")
 	ana.checkView("namespace with a proposal")
+	ana.waitFor(`query('#who .muted').innerText === 'proposer'`)
+	ana.visit("#/shop-staging")
+	ana.waitFor(`query('#who .muted').innerText === 'admin'`)
+	ana.visit("#/" + ns)
 	ana.click(fmt.Sprint("Proposal ", proposal.ID))
 
 	bo.call(bo.session, "Page.bringToFront", nil)
@@ -104,7 +108,8 @@ func TestConsoleApproval(t *testing.T) {
 	bo.waitText("investigate slow checkouts", "tbody")
 	bo.checkView("list of proposals")
 	bo.click(fmt.Sprint("Proposal ", proposal.ID))
-	bo.waitText("DB_PASSWORD New secret LEVEL warn → info", ".diff-list")
+	bo.waitText("LEVEL warn → info", ".diff-list")
+	bo.waitFor(`!!query('.diff-list .secret') && !/new/i.test(query('.diff-list').innerText)`)
 	bo.waitText("investigate slow checkouts", ".form")
 	bo.waitText("by ana", ".form")
 	bo.waitText("Used by: sh@", "#reach")
@@ -122,6 +127,9 @@ func TestConsoleApproval(t *testing.T) {
 	ana.call(ana.session, "Page.bringToFront", nil)
 	ana.waitText("Approved by bo", ".form")
 	ana.waitText("go ahead", ".form")
+	ana.waitText("LEVEL warn → info", ".diff-list")
+	ana.waitText("DB_PASSWORD", ".diff-list")
+	ana.waitFor(`query('#who .muted').innerText === 'proposer'`)
 	ana.checkView("approved proposal")
 	ana.visit("#/-/history/" + ns)
 	ana.waitText("ana approved by bo", fmt.Sprint("#change-", n.get(t, ns, "LEVEL").Revision))
@@ -234,9 +242,10 @@ func TestConsoleProposalPage(t *testing.T) {
 	large, sealing := open[0].ID, open[1].ID
 
 	p := s.openSignedIn(n, s.bo, proposalPage(large))
-	for _, want := range []string{"hunter2-hunter2", "xend", "first line", "last", "plain.example.com", "row bottom"} {
+	for _, want := range []string{"hunter2-hunter2", "xend", "last", "plain.example.com", "row bottom"} {
 		p.waitText(want, ".diff-list")
 	}
+	p.click("⋯ 2,998 unchanged lines")
 	p.waitFor(`query('.diff-list').innerText.match(/line/g).length === 3000`)
 	p.waitFor(`[...document.querySelectorAll('.diff-list .invisible')].map(e => e.dataset.label.slice(-4)).join() === '202E,FEFF,202E,034F'`)
 	p.waitText("1 h 30 min", ".form .warning")
@@ -256,6 +265,7 @@ func TestConsoleProposalPage(t *testing.T) {
 	p.click("Reject")
 	p.waitText("Rejected by bo", ".form")
 	p.waitText("too late", ".form")
+	p.waitText("DB_POOL", ".form")
 	p.waitFor(`!window.hasShownSaved`)
 	if open := n.proposals(t); len(open) != 1 || open[0].ID != large {
 		t.Errorf("got the proposals %+v, want only %d", open, large)
@@ -288,6 +298,56 @@ func TestConsoleProposalPage(t *testing.T) {
 		p.visit(proposalPage(id))
 		p.waitText("proposal "+id, "#main .empty")
 	}
+}
+
+// TestConsoleApprovalDialog checks what an approver has in view when asked.
+func TestConsoleApprovalDialog(t *testing.T) {
+	t.Parallel()
+	const ns = guardedNamespace
+	s := newApprovalScene(t)
+	n := s.n
+	hosts := numberedLines(150)
+	const leaverRule = "...rule/*-production/lee"
+	n.put(t, namesNamespace, leaverRule, newIdentity(t).Recipient().String())
+	n.put(t, ns, "HOSTS", strings.Replace(hosts, "host-75\n", "evil\n", 1))
+	n.patch(t, ns+"?seal", `{"DB_PASSWORD":"first"}`)
+	first := n.get(t, ns, "DB_PASSWORD")
+	n.request(t, "DELETE", "/api/v1/config/"+namesNamespace+"/"+leaverRule, "")
+	n.patch(t, ns+"?seal", `{"DB_PASSWORD":"second"}`)
+	n.put(t, ns, "HOSTS", hosts)
+	out := newShell(t, s.ana, n).wantExit(0, "", fmt.Sprintf("undo %s@%d -y -propose", ns, first.Revision))
+	id := found(out, `proposal (\d+)`)[0]
+	n.wantFindings(t, id, "DB_PASSWORD: older rotate")
+	secret := n.proposal(t, id).Secrets[0]
+
+	var p *tab
+	for _, width := range []int{1280, 390} {
+		p = s.openAtWidth(n, s.bo, proposalPage(id), width)
+		p.click("Approve")
+		p.waitText("evil", "#dialog ins")
+		p.waitInView("#dialog ins")
+		p.waitFor(`query('#dialog .diff-list time').dateTime === ` + jsString(secret.SetAt))
+		for _, f := range secret.Findings {
+			p.waitText(f.Text, "#dialog .diff-list")
+		}
+		p.checkView("approval of a restore")
+		p.closeDialog()
+	}
+
+	// A value that is too long for an element on each line still shows only what changes.
+	long := numberedLines(20_000)
+	n.put(t, ns, "LONG", long)
+	patch, _ := json.Marshal(map[string]string{"LONG": strings.Replace(long, "host-9000\n", "evil\n", 1), "db\u200b/host": "b"})
+	p.visit(proposalPage(n.propose(t, s.ana, ns, string(patch))))
+	p.waitFor(`query('.diff > ins').innerText === 'evil' && !!query('.diff-list .key .invisible')`)
+
+	playInstance(t, n, n.addKey(t, "hosts", "app", ns), ns).exit(exitFailed)
+	n.waitForWarmUp(t)
+	p.visit(proposalPage(n.propose(t, s.ana, ns, `{"OFF":"yes"}`)))
+	p.waitText("OFF", ".diff-list")
+	p.click("Approve")
+	p.waitText("-now", "#dialog .warning")
+	p.waitInView("#skip label")
 }
 
 // TestConsoleGrants edits the grants of proposers and approvers, and checks where they show.

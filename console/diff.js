@@ -111,9 +111,10 @@ const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : 
 
 /**
  * Renders the change from one entry to another, where null means absent. Long values appear as a
- * unified diff with three lines of context. With isWhole, it leaves out no line.
+ * unified diff with three lines of context. With isWhole, it leaves out no changed line. With
+ * isCompact, adjacent changed lines share an element.
  */
-export function diff(from, to, {isWhole = false} = {}) {
+export function diff(from, to, {isWhole = false, isCompact = false} = {}) {
   // A writer can forge a label.
   if (isReencryption(from?.value, to?.value)) return h('span.muted', 're-encrypted (unverified)')
   let old = displayed(from), now = displayed(to)
@@ -121,8 +122,9 @@ export function diff(from, to, {isWhole = false} = {}) {
   const retyped = from && to && oldType !== newType &&
     h('span.muted', ` ${typeName(oldType ?? 'another type')} → ${typeName(newType)}`)
   if (isShort(old) && isShort(now) || to?.isSummary) {
+    const added = isSealed(to?.value) ? 'added ' : 'new ' // a secret may be a copy of an old one
     return h('span.inline-diff',
-      old === null ? h('span.muted', 'new ') : [h('del', shortValue(old)), h('span.muted', ' → ')],
+      old === null ? h('span.muted', added) : [h('del', shortValue(old)), h('span.muted', ' → ')],
       now === null ? h('span.error', 'deleted') : h('ins', shortValue(now)), retyped)
   }
 
@@ -138,8 +140,8 @@ export function diff(from, to, {isWhole = false} = {}) {
     while (end < script.length && (script[end][0] === ' ') === isSame) end++
     const hunk = script.slice(start, end)
     const texts = hunk.map(([, line]) => line)
-    if (!isSame) hunks.push(changedLines(hunk, isSingleLine))
-    else hunks.push(isWhole ? contextLines(texts) : unchangedLines(texts, start === 0, end === script.length))
+    if (isSame) hunks.push(unchangedLines(texts, start === 0, end === script.length))
+    else hunks.push(changedLines(isCompact ? joinLines(hunk) : hunk, isSingleLine))
   }
   const lines = hunks.flat(), limit = isWhole ? Infinity : 2000
   return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit),
@@ -171,6 +173,10 @@ export function maskedDiff(key, from, to, label = key) {
       }))
   return mask
 }
+
+/** Merges the removed lines of a hunk into one, and likewise the added ones. */
+const joinLines = hunk =>
+  [...Map.groupBy(hunk, ([op]) => op)].map(([op, side]) => [op, side.map(([, line]) => line).join('\n')])
 
 const contextLines = lines => lines.map(line => h('span', line || ' '))
 

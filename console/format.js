@@ -38,6 +38,8 @@ export const ago = timestamp => liveTime(timestamp, date => {
   return ms < 30 * 864e5 ? duration(ms) + ' ago' : 'on ' + shortDate(date)
 })
 
+export const exactTime = timestamp => liveTime(timestamp, date => `${longDate(timestamp)} at ${clockTime(date)}`)
+
 /** Renders the time until a timestamp. */
 export const remaining = timestamp => liveTime(timestamp, date => duration(Math.max(0, date - Date.now())))
 
@@ -92,7 +94,8 @@ export const breakable = parts => parts.map(part =>
 /** Renders a key with its last segment emphasized. */
 export function keyName(key) {
   const split = key.lastIndexOf('/') + 1
-  return [split > 0 && h('span.prefix', breakable([key.slice(0, split)])), breakable(markInvisible(key.slice(split)))]
+  const render = part => breakable(markInvisible(part))
+  return [split > 0 && h('span.prefix', render(key.slice(0, split))), render(key.slice(split))]
 }
 
 /** Names the first keys of a change, and counts the others. */

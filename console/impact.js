@@ -133,7 +133,7 @@ const describeUnknown = isUnlisted => h('p.hint.warning',
  * @param {import('./review.js').Plan} plan
  */
 export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
-  const {ns, rows = [], request, isRecovery, isApproval, delivers} = plan
+  const {ns, rows = [], request, isRecovery, isApproval, isStalled, delivers} = plan
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const urgent = h('div'), last = h('div')
   const skip = skipOffer(ns, {
@@ -200,7 +200,7 @@ export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
     skip.element.hidden ||= isProposal()
 
     // It never moves back down, where the user would lose it.
-    const isUrgent = delivers || [...standing, ...before.groups].some(isInOutage)
+    const isUrgent = delivers || isStalled || [...standing, ...before.groups].some(isInOutage)
     const place = isUrgent || urgent.hasChildNodes() ? urgent : last
     if (skip.element.parentNode !== place) place.append(skip.element)
     place.hidden = skip.element.hidden

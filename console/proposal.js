@@ -1,7 +1,7 @@
-// The page of one proposal. An approver sees every plaintext value in full, and what else the approval
-// would do.
+// The page of one proposal. An approver sees every changed line of plaintext, and what else the
+// approval would do.
 
-import {awaitsUser, proposalBadge} from './proposals.js'
+import {awaitsUser, proposalBadge, proposedKeys} from './proposals.js'
 import {review, serverWarning} from './review.js'
 import {pollFailures} from './failures.js'
 import {statusLink} from './status.js'
@@ -9,47 +9,50 @@ import {plainReason, stateBadge} from './verdict.js'
 import {loadInstances, describeImpact} from './programs.js'
 import {notesOf, settingName} from './secrets.js'
 import {loadLive, loadProposals, ignoreOutage, isConfigEvent, isProposalEvent} from './store.js'
-import {quiet, send, get, getAll, ifMissing} from './api.js'
+import {quiet, send, get, getAll, findNote, ifMissing} from './api.js'
+import {eventDiff} from './changes.js'
 import {diff} from './diff.js'
 import {button, linkButton, badge, callout, changeLink, codeBlock, emptyState, icon, lastingToast, pageHeader,
   productionBadge} from './components.js'
 import {state, on, emit, canApprove, watchUser, href, proposalHref, viewHref} from './state.js'
 import {affectsRecipients, isSealed, recipientsKey, recipientsLast, rollbackComment, spellOverride, typeOf,
   variableName} from './services.js'
-import {ago, exactDuration, linkify, listKeys, markInvisible, mono, typeName} from './format.js'
+import {ago, exactDuration, exactTime, linkify, mono, typeName} from './format.js'
 import {h, fill, patch, coalesce} from './dom.js'
 
 /** @typedef {import('./state.js').Proposal} Proposal */
 
-const maxDiffLines = 10000 // of one proposal; more take seconds to lay out
+const maxDiffLines = 10000 // of one proposal; an element for each of more takes seconds to lay out
 
 const countLines = ({from, to}) => [from, to].reduce((n, entry) => n + (entry?.value.split('\n').length ?? 0), 0)
 
-/** Renders both values whole, without comparing their lines. */
-function plainDiff({from, to}) {
-  const side = (tag, entry) => entry && h(tag, isSealed(entry.value) ? '(secret)' : markInvisible(entry.value))
-  return h('div.diff', !to && h('span.error', 'deleted'), side('del', from), side('ins', to))
-}
-
-/** A label can be forged, so a secret never counts as unchanged. */
-function secretChange({from, to}) {
-  const what = !from ? 'New secret' : isSealed(from.value) ? 'New value of a secret' : 'Becomes a secret'
-  return h('span.secret', icon('lock'), what)
+/**
+ * A label can be forged, and a ciphertext can be copied, so a secret never counts as unchanged or as new.
+ * @param {Proposal['secrets'][0]} [secret]  an older node omits it
+ */
+function secretChange({from}, secret) {
+  const what = !from ? 'Adds a secret' : isSealed(from.value) ? 'Replaces the secret' : 'Becomes a secret'
+  return h('div', h('span.secret', icon('lock'), what),
+    h('p.hint', secret?.setAt ? ['By its label, it was set on ', exactTime(secret.setAt), '.']
+      : 'Nothing shows when it was set.'),
+    secret?.findings?.map(({text}) => h('p.hint.warning', `Warning: ${text}.`)))
 }
 
 /** @param {Proposal} proposal */
-function changeRows({namespace, changes}) {
+function changeRows({namespace, changes, secrets = []}) {
   let lines = 0
   return changes.toSorted(recipientsLast).map(change => {
     const {key, from, to} = change, isSecret = isSealed(to?.value)
     if (!isSecret) lines += countLines(change)
-    const isCompared = !isSecret && lines <= maxDiffLines
-    const showsType = to && (from ? !isCompared && typeOf(from) !== typeOf(to) : typeOf(to) !== 'string')
+    const showsType = to && (from ? isSecret && typeOf(from) !== typeOf(to) : typeOf(to) !== 'string')
     return h('div.diff-row',
       h('span.key', settingName(namespace, key), showsType && [' ', badge(typeName(typeOf(to)))]),
-      isSecret ? secretChange(change) : isCompared ? diff(from, to, {isWhole: true}) : plainDiff(change))
+      isSecret ? secretChange(change, secrets.find(secret => secret.key === key))
+        : diff(from, to, {isWhole: true, isCompact: lines > maxDiffLines}))
   })
 }
+
+const changeList = rows => h('div.diff-list.whole', {role: 'group', 'aria-label': 'Changes'}, rows)
 
 /** Renders all that an approval would do. @param {Proposal} proposal */
 function describeChanges(proposal) {
@@ -58,7 +61,7 @@ function describeChanges(proposal) {
   const exposed = changes.filter(({key, to}) => to && !isSealed(to.value) && secrets.has(variableName(key)))
   const warn = (...text) => callout('warning', text)
   return [
-    changes.length > 0 && h('div.diff-list.whole', {role: 'group', 'aria-label': 'Changes'}, changeRows(proposal)),
+    changes.length > 0 && changeList(changeRows(proposal)),
     revert && warn(`It reverts automatically ${exactDuration(parseInt(revert))} after the approval.`),
     encrypts && warn('Plaintext becomes a secret, which validation rules do not check: ', mono(encrypts.join(', '))),
     exposed.length > 0 && warn('A secret becomes plaintext: ', mono(exposed.map(({key}) => key).join(', '))),
@@ -74,14 +77,18 @@ function showClosed(id) {
 }
 
 /** @param {Proposal} proposal */
-async function approve(proposal) {
-  const {id, namespace: ns, actor, createdAt, comment, changes} = proposal, hasMovedOn = watchUser()
-  const request = {method: 'POST', path: `/proposals/${id}/approve`}
-  const {body} = await send({...request, query: {'dry-run': true}}, quiet)
+async function approve({id}) {
+  const hasMovedOn = watchUser(), request = {method: 'POST', path: `/proposals/${id}/approve`}
+  const [{body}, {body: proposal}] = await Promise.all([
+    send({...request, query: {'dry-run': true}}, quiet),
+    send({path: '/proposals/' + id, query: {consistent: true}}, quiet), // the page does not follow validation rules
+  ])
   if (hasMovedOn()) return
+  const {namespace: ns, actor, createdAt, comment, changes} = proposal
   review({
     title: [`Approve proposal ${id} to `, mono(ns)], ns, request, verb: 'Approve', isApproval: true, isPermanent: true,
     rows: changes, changes: describeChanges(proposal), noun: 'approval', onMissing: () => showClosed(id),
+    isStalled: !!findNote(body, 'rollout-stalled'),
     notes: [byline('Proposed', actor, createdAt, comment), notesOf(body).map(serverWarning)],
   })
 }
@@ -89,7 +96,7 @@ async function approve(proposal) {
 /** @param {Proposal} proposal */
 const reject = ({id, namespace: ns, keys}) => review({
   title: [`Reject proposal ${id} to `, mono(ns)], ns, verb: 'Reject', isDestructive: true,
-  notes: h('p', 'This discards the proposed values of ', mono(listKeys(keys)), '. No setting changes.'),
+  notes: h('p', 'This discards the proposed values of ', proposedKeys(keys), '. No setting changes.'),
   request: {method: 'DELETE', path: '/proposals/' + id}, confirmation: 'Rejected proposal ' + id,
   noun: 'rejection', onMissing: () => showClosed(id),
 })
@@ -146,13 +153,23 @@ async function loadEvents(id, signal) {
   const later = (await getAll(path, {...query, since: id}, options)).filter(isOwn)
   const applied = later.find(({approvedBy}) => approvedBy)
   const since = applied ? await getAll(path, {key: applied.key, since: applied.revision, ...query}, options) : []
-  return {opened, applied, next: since.findLast(isConfigEvent), closed: later.find(isProposalEvent)}
+  const {revision} = applied ?? opened
+  const content = await getAll(path, {since: revision - 1, until: revision, limit: 1000}, options)
+  return {opened, applied, content, next: since.findLast(isConfigEvent), closed: later.find(isProposalEvent)}
+}
+
+/** Renders the events that applied a proposal, or the keys in the one that opened it, which has no values. */
+function closedRows(ns, events) {
+  const row = (key, change) => h('div.diff-row', h('span.key', settingName(ns, key)), change)
+  const opening = events.find(isProposalEvent)
+  if (opening) return JSON.parse(opening.newValue).keys.map(key => row(key, h('span.muted', 'not applied')))
+  return events.toReversed().sort(recipientsLast).map(event => row(event.key, eventDiff(event)))
 }
 
 const reasonOf = ({comment}) => spellOverride(comment).slice(rollbackComment.length)
 
 /** Renders what the audit log says of a proposal that is no longer open. */
-function closedPage(id, {opened = null, applied = null, closed = null, next = null}) {
+function closedPage(id, {opened = null, applied = null, closed = null, next = null, content = []}) {
   if (!closed) {
     return emptyState('inbox', `Cannot find proposal ${id}`,
       h('p', 'Check the link, and your access to its namespace.'), linkButton('All proposals', viewHref('proposals')))
@@ -164,6 +181,7 @@ function closedPage(id, {opened = null, applied = null, closed = null, next = nu
     rollback && callout('warning', h('b', 'This change was rolled back'), ' in ', changeLink(ns, rollback.revision),
       `, because ${plainReason(reasonOf(rollback))}.`),
     h('div.card.form', byline('Proposed', opened.actor, opened.timestamp, opened.comment),
+      changeList(closedRows(ns, content)),
       byline(outcome, closed.actor, closed.timestamp, closed.comment),
       applied && h('div.row', h('p', 'Saved as ', changeLink(ns, applied.revision), '.'),
         linkButton('Applications', viewHref('applications', ns), {kind: 'small'})),
@@ -194,10 +212,13 @@ export async function proposalView({args: [text]}, signal) {
     const isOpen = state.proposals.some(other => other.id === id)
     const response = isOpen && await get('/proposals/' + id, {}, {signal}).catch(ifMissing(null))
     const next = response ? response.body : null
-    if (next && proposal && next.outdated === proposal.outdated) return // nothing else about it can change
+    const mutable = ({outdated, secrets}) => JSON.stringify([outdated, secrets])
+    if (next && proposal && mutable(next) === mutable(proposal)) return
     const events = next ? {} : await loadEvents(id, signal)
     proposal = next
     ns = (proposal ?? events.opened)?.namespace
+    state.proposalNamespace = ns
+    emit('proposals')
     fill(page, proposal ? openPage(proposal, applications) : closedPage(id, events))
     listInstances()
   }

@@ -4,7 +4,7 @@ import {loadProposals} from './store.js'
 import {badge, emptyState, icon, linkButton, pagedTable, pageHeader, recordCell} from './components.js'
 import {state, on, canApprove, href, proposalHref, viewHref} from './state.js'
 import {isProduction} from './services.js'
-import {ago, count, listKeys, mono} from './format.js'
+import {ago, count, listKeys, markInvisible, mono} from './format.js'
 import {h, fill, patch} from './dom.js'
 
 /** @typedef {import('./state.js').Proposal} Proposal */
@@ -18,11 +18,13 @@ export function proposalBadge(proposal) {
   return awaitsUser(proposal) ? badge('Awaits your approval', 'info') : badge('Awaits approval')
 }
 
+export const proposedKeys = keys => mono(markInvisible(listKeys(keys)))
+
 /** Creates the lines that link to the newest open proposals of some namespaces. */
 export function openProposals(namespaces, signal) {
   const element = h('div.stack', {id: 'proposals'}), limit = 3
   const line = proposal => h('div.callout.info.row', icon('inbox'),
-    h('p.grow', h('b', proposal.actor), ' proposes a change to ', mono(listKeys(proposal.keys)),
+    h('p.grow', h('b', proposal.actor), ' proposes a change to ', proposedKeys(proposal.keys),
       namespaces.length > 1 && ' in ' + proposal.namespace, '.'),
     proposalBadge(proposal), linkButton('Proposal ' + proposal.id, proposalHref(proposal.id), {kind: 'small'}))
   const draw = () => {
@@ -43,7 +45,7 @@ function proposalRow(proposal) {
     recordCell('State', proposalBadge(proposal)),
     recordCell('Namespace',
       h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace)),
-    recordCell('Change', mono(listKeys(keys)), h('p.hint', comment)),
+    recordCell('Change', proposedKeys(keys), h('p.hint', comment)),
     recordCell('Author', h('b', actor), ' ', h('span.hint', ago(createdAt))))
 }
 

@@ -6,7 +6,7 @@ import {awaitsUser} from './proposals.js'
 import {failureActions, failureConclusion, namespacesOf, suspectLines} from './failures.js'
 import {failureTone, reasonLines} from './verdict.js'
 import {button, linkButton, firstFew, icon} from './components.js'
-import {state, on, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
+import {state, on, describeRole, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
 import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
@@ -36,10 +36,11 @@ function drawNavigation() {
     link('Cluster', viewHref('cluster'),
       cluster.nodes.length > 0 && h('i.dot', {class: tone, role: 'img', 'aria-label': title, title})),
     isUnrestrictedAdmin() && link('Access', viewHref('access')))
+  const role = describeRole(view === 'proposal' ? state.proposalNamespace : ns)
   $('who').hidden = false
-  $('who').ariaLabel = `${me.actor} ${me.role}: account and help`
+  $('who').ariaLabel = `${me.actor} ${role}: account and help`
   patch($('who'), h('span.avatar', {'data-initial': me.actor[0].toUpperCase()}), h('span.name', me.actor), ' ',
-    h('span.muted', me.role))
+    h('span.muted', role))
 }
 
 const notice = (tone, text, ...actions) =>

@@ -40,6 +40,7 @@ import {isSystem, matchesPattern} from './services.js'
  * @property {string} [revert]     how long after the approval it reverts, such as 900s
  * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
  * @property {{key: string, from: ?Entry, to: ?Entry}[]} [changes]  likewise
+ * @property {{key: string, setAt?: string, findings?: {text: string}[]}[]} [secrets]  likewise
  */
 
 /**
@@ -68,6 +69,7 @@ export const state = {
   reverts: [], // temporary changes that have not reverted yet
   /** @type {Proposal[]} */
   proposals: [], // the open ones, oldest first
+  proposalNamespace: '', // of the proposal that was last shown, open or closed
   failures: [], // the outages, and the failed and paused rollouts; see failures.js
   rollouts: {known: true, items: [], lockedOut: [], rollbacks: [], settled: new Map()}, // GET /rollouts?brief
   instances: new Map(), // GET /programs?brief, by namespace
@@ -81,7 +83,7 @@ export const state = {
 //   reset         events may have been missed, so everything must be reloaded
 //   namespaces    state.namespaces has changed
 //   reverts       state.reverts has changed
-//   proposals     state.proposals has been updated
+//   proposals     state.proposals or state.proposalNamespace has been updated
 //   failures      state.failures, state.rollouts and state.instances have been updated
 //   restore       the user wants the last good settings back; the listener receives the layer
 //   undo          the user wants to undo a failed change; the listener receives it
@@ -130,6 +132,14 @@ const can = (role, ns) => grantsOf(state.me).some(grant => reaches(grant, role) 
 export const canRead = ns => can('reader', ns)
 export const canApprove = ns => can('approver', ns)
 export const canWrite = ns => can('admin', ns)
+
+/** Returns the user's highest role in a namespace. Without one, it lists those that do more than read. */
+export function describeRole(ns) {
+  const grants = grantsOf(state.me)
+  if (ns) return grants.find(grant => covers(grant, ns))?.role ?? 'no access'
+  const held = new Set(grants.map(({role}) => role).filter(role => role !== 'reader'))
+  return isUnrestrictedAdmin() ? 'admin' : [...held].join(', ') || 'reader'
+}
 
 /** A proposal cannot create a namespace, or change validation and sharing rules. */
 export const canPropose = ns => can('proposer', ns) && state.namespaces.has(ns) && !isSystem(state.namespaces.get(ns))
