@@ -160,16 +160,27 @@ func sanitize(s string) string {
 // makeVisible prepares text for a terminal. It replaces control characters, which prevents escape
 // sequence injection, and the characters without a glyph, so that different keys look different.
 func makeVisible(s string) string {
-	var previous rune
-	return strings.Map(func(r rune) rune {
-		isModifier := unicode.In(r, unicode.Join_Control, unicode.Variation_Selector)
-		isPartOfGlyph := isModifier && previous > unicode.MaxLatin1 // as in emoji and in Persian
-		if hasNoGlyph(r) && !isPartOfGlyph {
+	const keycap = "\ufe0f\u20e3" // follows an ASCII digit
+	s = replaceControls(s)
+	var b strings.Builder
+	var base rune // the last character with a glyph
+	for i, r := range s {
+		isPartOfText := base > unicode.MaxASCII && isModifier(r)
+		if !hasNoGlyph(r) {
+			base = r
+		} else if !isPartOfText && !strings.HasPrefix(s[i:], keycap) {
 			r = '·'
 		}
-		previous = r
-		return r
-	}, replaceControls(s))
+		b.WriteRune(r)
+	}
+	return b.String()
+}
+
+// isModifier reports whether emoji or scripts such as Persian need a character that has no glyph.
+func isModifier(r rune) bool {
+	isDirectionMark := r == '\u200e' || r == '\u200f'
+	isFlagTag := '\U000e0020' <= r && r <= '\U000e007f'
+	return isDirectionMark || isFlagTag || unicode.In(r, unicode.Join_Control, unicode.Variation_Selector)
 }
 
 func hasNoGlyph(r rune) bool {

@@ -318,7 +318,9 @@ func TestConsoleApprovalDialog(t *testing.T) {
 	out := newShell(t, s.ana, n).wantExit(0, "", fmt.Sprintf("undo %s@%d -y -propose", ns, first.Revision))
 	id := found(out, `proposal (\d+)`)[0]
 	n.wantFindings(t, id, "DB_PASSWORD: older rotate")
-	secret := n.proposal(t, id).Secrets[0]
+	var proposal proposalInfo
+	json.Unmarshal(mustDo(t, "GET", n.url+proposalPath(id), s.bo, "").body, &proposal)
+	secret := proposal.Secrets[0]
 
 	var p *tab
 	for _, width := range []int{1280, 390} {
@@ -348,6 +350,13 @@ func TestConsoleApprovalDialog(t *testing.T) {
 	p.click("Approve")
 	p.waitText("-now", "#dialog .warning")
 	p.waitInView("#skip label")
+	p.closeDialog()
+
+	// The focus on the comment must not scroll past the warning.
+	p.visit(proposalPage(n.propose(t, s.ana, ns, `{"HOSTS":null}`)))
+	p.waitText("HOSTS", ".diff-list")
+	p.click("Approve")
+	p.waitInView("#dialog .dialog-body > .callout.warning")
 }
 
 // TestConsoleGrants edits the grants of proposers and approvers, and checks where they show.

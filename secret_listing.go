@@ -283,7 +283,8 @@ func (c *request) describeProposedSecrets(v *view, ns string, changes []change, 
 	return secrets
 }
 
-// A secretOrigin identifies the value of a secret, as far as that is possible without decrypting it.
+// A secretOrigin identifies the value of a secret, as far as that is possible without decrypting
+// it.
 type secretOrigin struct {
 	key      string
 	variable string // the same for every spelling of key
@@ -339,8 +340,12 @@ func (o secretOrigin) checkReuse(stored, proposed []secretOrigin) (found []findi
 // checkAccess returns the findings that a proposed secret would have once it is stored, without the
 // advice that is for the owner of a stored one.
 func (o secretOrigin) checkAccess(intended audience) (found []finding) {
-	_, all := intended.check(o.label)
+	holders, all := intended.check(o.label)
+	isNamedLeaver := func(a access) bool { return a.isFormer() && a.Name != "" }
 	for _, f := range all {
+		if f.Code == codeRotate && slices.ContainsFunc(holders, isNamedLeaver) {
+			f.Text = describeAccess(holders, access.isFormer) + " can decrypt it without being a recipient"
+		}
 		if f.Code != codeUnnamedRecipient {
 			found = append(found, finding{f.Code, strings.TrimPrefix(f.Text, rotateAdvice)})
 		}
@@ -356,7 +361,7 @@ func (c *request) skippedRules(ns, key string, rules []*ruleSet) (found []findin
 			continue
 		}
 		for _, rule := range set.byName[envName(key)] {
-			text := fmt.Sprintf("as a secret, it skips its validation rule in %s: %s", set.ns, cmp.Or(truncate(rule, 200), "empty"))
+			text := fmt.Sprintf(`as a secret, it skips the validation rule "%s" in %s`, truncate(rule, 200), set.ns)
 			found = append(found, finding{codeRuleSkipped, text})
 		}
 	}

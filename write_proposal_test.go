@@ -402,11 +402,12 @@ func TestProposedSecrets(t *testing.T) {
 	}
 	leaver := newIdentity(t).Recipient().String()
 	own := author.newAgeKey("own")
-	n.put(t, namesNamespace, "lee", leaver)
+	n.put(t, namesNamespace, "boris", leaver)
 	n.put(t, "web", recipientsKey, own+" "+leaver)
 	author.wantExit(0, "first", "set web -secret DB_PASSWORD")
 	first := n.get(t, "web", "DB_PASSWORD")
 	n.put(t, "web", recipientsKey, own)
+	n.request(t, "DELETE", "/api/v1/config/"+namesNamespace+"/boris", "")
 	author.wantExit(0, "second", "set web -secret DB_PASSWORD")
 	second := n.get(t, "web", "DB_PASSWORD")
 
@@ -423,7 +424,7 @@ func TestProposedSecrets(t *testing.T) {
 			bo.wantExit(0, "", "proposals "+undo, f.Text)
 		}
 	}
-	if _, _, stderr := bo.run("", "approve", undo); strings.Count(stderr, "lee") != 1 {
+	if _, _, stderr := bo.run("", "approve", undo); strings.Count(stderr, "boris") != 1 {
 		t.Errorf("got %q, want the former recipient named once", stderr)
 	}
 
@@ -498,7 +499,7 @@ func TestApprovalOnTerminal(t *testing.T) {
 	mustContain(t, found(out, `(.*)\[y/N\]`)[0], "HOSTS", "MOTD", `HOST\u200b`)
 
 	bo.wantExit(0, "", "approve -y "+id, "- HOSTS='"+before+"'\n+ HOSTS='"+after+"'\n", "+ HOST\u200b=b\n", `HOST\u200b`)
-	const words = "\U0001F469\u200d\U0001F4BB \u2764\ufe0f \u0645\u06cc\u200c\u0631\u0648\u0645"
+	const words = "\U0001F469\u200d\U0001F4BB ©\ufe0f 1\ufe0f\u20e3 \u06cc\u200c\u0631\u200f"
 	n.put(t, "web", "WORDS", words)
 	for _, line := range []string{"get web -map", "log web"} {
 		if out := bo.wantInTerminal(0, "HOST·", nil, strings.Fields(line)...); !strings.Contains(out, words) {
@@ -506,6 +507,17 @@ func TestApprovalOnTerminal(t *testing.T) {
 		}
 	}
 	bo.wantExit(0, "", "log web", "HOST\u200b")
+}
+
+func TestPrincipalOnTerminal(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, startCluster(t, 1).nodes[0])
+	s.wantExit(0, "", "key add on-call -principal cyrus")
+	s.wantInTerminal(0, "cyrus", nil, "key")
+	s.wantInTerminal(0, "cyrus", nil, "key", "-for", "web")
+	if out := s.mustRun("key"); strings.Contains(out, "cyrus") {
+		t.Errorf("got %q, want the columns that scripts read", out)
+	}
 }
 
 // TestApproverSeesEveryChangedLine applies what a terminal shows to the old value, which must
@@ -553,13 +565,19 @@ func TestApproverSeesEveryChangedLine(t *testing.T) {
 	}
 }
 
-// TestApprovalWarnsOfStalledGroups checks that an approver hears of -now while it can still be used.
+// TestApprovalWarnsOfStalledGroups checks that an approver hears of -now while it can still be
+// used.
 func TestApprovalWarnsOfStalledGroups(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, withApprover).nodes[0]
+	n.waitForWarmUp(t)
 	for name, trouble := range map[string]func(p *playedInstance, ns string){
 		"healthy": nil,
 		"down":    func(p *playedInstance, _ string) { p.exit(exitFailed) },
+		"failed": func(p *playedInstance, ns string) {
+			n.put(p.tb, ns, "A", "bad")
+			p.reject(p.latest())
+		},
 		"paused": func(p *playedInstance, ns string) {
 			n.put(p.tb, ns, "OFF", "maybe")
 			p.in.Tried = p.latest()
@@ -571,8 +589,7 @@ func TestApprovalWarnsOfStalledGroups(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n.put(t, name, "OFF", "no")
-			p := playInstance(t, n, n.addKey(t, name+"-hosts", "app", name), name)
-			n.waitForWarmUp(t)
+			p := playInstance(t, n, n.addKey(t, name+"-hosts", "reader", name), name)
 			if trouble != nil {
 				trouble(p, name)
 			}
@@ -583,8 +600,9 @@ func TestApprovalWarnsOfStalledGroups(t *testing.T) {
 			if warns != (trouble != nil) {
 				t.Errorf("got %q", stderr)
 			}
-			if code, _, stderr := bo.run("", "approve", "-y", "-now", id); code != 0 || strings.Contains(stderr, name+"-hosts") {
-				t.Errorf("with -now: got exit code %d, %q", code, stderr)
+			resp := mustDo(t, "POST", n.url+proposalPath(id)+"/approve?dry-run&now", boKey, "")
+			if resp.status != http.StatusOK || strings.Contains(string(resp.body), string(codeRolloutStalled)) {
+				t.Errorf("with now: got %v, want no such warning", resp)
 			}
 		})
 	}

@@ -35,7 +35,7 @@ import {$, h, fill, patch, isTouch, sleep} from './dom.js'
  * @property {boolean} [isRecovery]    whether it restores the last good settings
  * @property {boolean} [isDirect]      whether an admin cannot choose to propose it
  * @property {boolean} [isApproval]    whether it applies a proposal
- * @property {boolean} [isStalled]     whether a group is down or paused, by the dry run of an approval
+ * @property {boolean} [isStalled]     whether a rollout may not deliver it, by the dry run of an approval
  * @property {number} [delivers]       the revision of ns, if the write only skips the rollout of stored values
  * @property {{comment?: string, duration?: string, isProposal?: boolean, skipsRollout?: boolean}} [input]
  *   the form's content, kept current; skipsRollout is kept only for the review that follows a conflict
@@ -148,6 +148,7 @@ export function review(plan) {
       notSaved,
     ],
   })
+  if (plan.isApproval) form.querySelector('.dialog-body').scrollTop = 0 // the focus has moved it past any warning
   form.onkeydown = event => { // holding down the key that opened the review must not confirm it
     if (!event.repeat || event.key !== 'Enter') return
     event.preventDefault()
