@@ -798,7 +798,9 @@ func TestKubernetesSync(t *testing.T) {
 			// A rejected change is tried again.
 			s.change(1, crashed, "set A=crash")
 			s.sync.waitForLog("(?s)restoring.*restarting") // its rollout has yet to end
-			restart()
+			s.sync.stopSync()
+			s.waitAvailable() // the crashing pod is gone, and with it minutes of back-off
+			s.start("secret/web NS")
 			s.sync.waitForLog("(?s)restoring.*is up to date")
 			s.waitData("secret/web", two)
 			pods := s.wantPods(2, two)
