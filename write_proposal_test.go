@@ -595,11 +595,17 @@ func TestApprovalWarnsOfStalledGroups(t *testing.T) {
 			}
 			bo := newShell(t, boKey, n)
 			id := n.propose(t, adminKey, name, `{"OFF":"yes"}`)
-			_, _, stderr := bo.run("", "approve", id) // without a terminal, it stops at the prompt
-			warns := strings.Contains(stderr, name+"-hosts") && strings.Contains(stderr, "-now")
-			if warns != (trouble != nil) {
-				t.Errorf("got %q", stderr)
-			}
+			eventually(t, waitTimeout, func() error {
+				if name != "down" {
+					p.checkIn() // on a slow machine, the leader may have dropped the silent instance
+				}
+				_, _, stderr := bo.run("", "approve", id) // without a terminal, it stops at the prompt
+				warns := strings.Contains(stderr, name+"-hosts") && strings.Contains(stderr, "-now")
+				if warns != (trouble != nil) {
+					return fmt.Errorf("got %q", stderr)
+				}
+				return nil
+			})
 			resp := mustDo(t, "POST", n.url+proposalPath(id)+"/approve?dry-run&now", boKey, "")
 			if resp.status != http.StatusOK || strings.Contains(string(resp.body), string(codeRolloutStalled)) {
 				t.Errorf("with now: got %v, want no such warning", resp)

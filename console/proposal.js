@@ -22,7 +22,7 @@ import {h, fill, patch, coalesce} from './dom.js'
 
 /** @typedef {import('./state.js').Proposal} Proposal */
 
-const maxDiffLines = 10000 // of one proposal; an element for each of more takes seconds to lay out
+const maxDiffLines = 10000 // of one proposal; beyond that, an element for each line takes seconds to lay out
 
 const countLines = ({from, to}) => [from, to].reduce((n, entry) => n + (entry?.value.split('\n').length ?? 0), 0)
 

@@ -35,7 +35,7 @@ import {$, h, fill, patch, isTouch, sleep} from './dom.js'
  * @property {boolean} [isRecovery]    whether it restores the last good settings
  * @property {boolean} [isDirect]      whether an admin cannot choose to propose it
  * @property {boolean} [isApproval]    whether it applies a proposal
- * @property {boolean} [isStalled]     whether a rollout may not deliver it, by the dry run of an approval
+ * @property {boolean} [isStalled]     whether the dry run of an approval has found a stalled rollout
  * @property {number} [delivers]       the revision of ns, if the write only skips the rollout of stored values
  * @property {{comment?: string, duration?: string, isProposal?: boolean, skipsRollout?: boolean}} [input]
  *   the form's content, kept current; skipsRollout is kept only for the review that follows a conflict
