@@ -725,19 +725,24 @@ func TestMkdirSync(t *testing.T) {
 // TestReclaimSpace follows the advice of the 507, after one key has used up the space for writes.
 func TestReclaimSpace(t *testing.T) {
 	t.Parallel()
-	c, _ := newVolumeCluster(t, 1, 160, withConfig("Storage", "MinFreeMiB", 32))
+	// With a lower minimum, the node would have the room to keep its large snapshot as a spare.
+	c, _ := newVolumeCluster(t, 1, 256, withConfig("Storage", "MinFreeMiB", 112))
 	c.expectedErrors = []string{"disk nearly full"}
 	c.start()
 	n := c.nodes[0]
 	s := newShell(t, adminKey, n)
 	n.put(t, "app", "probe", "x")
-	for i := 0; ; i++ {
+	// The node measures its files once a second. Writing until it notices could fill the volume.
+	volume := newDisk(n.data, 0, nil, nil)
+	volume.refreshUsage()
+	for i := 0; volume.hasSpace(true); i++ {
 		body := fmt.Sprintf(`{"value":"%d%s"}`, i, strings.Repeat("x", 500_000))
 		if n.request(t, "PUT", keyPath("job", "blob"), body).status == http.StatusInsufficientStorage {
 			break
 		}
-		time.Sleep(50 * time.Millisecond) // the node measures its files once a second
+		volume.refreshUsage()
 	}
+	n.retryUntilStatus(t, "PUT", keyPath("job", "blob"), `{"value":"x"}`, http.StatusInsufficientStorage, http.StatusOK)
 	s.wantExit(0, "", "rm job blob")
 	s.wantExit(0, "", "redact job blob -y")
 	s.wantExit(1, "", "set app probe=y", "confman redact")
