@@ -343,17 +343,6 @@ func (s *issuerSet) actor(ring *keyRing, name, issuer, subject string) string {
 	return truncate(name, 500)
 }
 
-// lowerASCII lowercases only A to Z. Unicode's rules would turn the Kelvin sign into a "k", and so
-// one user's address into another's.
-func lowerASCII(s string) string {
-	return strings.Map(func(r rune) rune {
-		if 'A' <= r && r <= 'Z' {
-			return r - 'A' + 'a'
-		}
-		return r
-	}, s)
-}
-
 // describe formats the named claims for an error message to the token's holder.
 func (c tokenClaims) describe(names []string) string {
 	var parts []string

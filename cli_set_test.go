@@ -1,5 +1,5 @@
-// Tests of get, set, edit, undo and apply that need a terminal, signals, a mock server or generated
-// input. The rest are scripts in testdata/script.
+// Tests of the commands that read and write settings, where they need a terminal, signals, a mock
+// server or generated input. The rest are scripts in testdata/script.
 
 package main
 
@@ -8,7 +8,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -737,5 +741,187 @@ func TestLongPaste(t *testing.T) {
 		if got := s.mustRun("get", "long-paste", key); strings.TrimSpace(got) != long[:want] {
 			t.Errorf("%s has %d bytes, want %d", key, len(got), want)
 		}
+	}
+}
+
+// Tests of the requests that "confman apply" sends. Its other tests are in testdata/script.
+
+// TestApplyRequests puts a proxy in front of a node. It checks that apply does not search the
+// store, and that -rollback covers a write that fails after the dry runs have passed, and warns in
+// advance about a node that is down.
+func TestApplyRequests(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const first, second = "apply-requests-1", "apply-requests-2"
+	n.put(t, "apply-requests-rules", rulesKey, first)
+	n.put(t, "apply-requests-rules", "A", "1..2")
+	n.put(t, first, "A", "1")
+	n.put(t, second, "A", "1")
+
+	var isNodeDown atomic.Bool
+	target, _ := url.Parse(n.url)
+	forward := httputil.NewSingleHostReverseProxy(target)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch query := r.URL.Query(); {
+		case r.URL.Path == "/api/v1/search":
+			t.Error("apply searched the store")
+		case isNodeDown.Load() && strings.HasSuffix(r.URL.Path, "/programs"):
+			w.Header().Set("Confman-Node", "node1")
+			fmt.Fprint(w, `{"items":[],"unreadNodes":["node3"]}`)
+			return
+		case r.Method == http.MethodPost && strings.HasSuffix(r.URL.Path, second) && !query.Has("dry-run"):
+			r.Header.Set("If-Match", `"1"`) // as after a concurrent write
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	s := newShell(t, adminKey, &node{url: proxy.URL})
+	dir := t.TempDir()
+
+	writeFile(t, filepath.Join(dir, first+".env"), "A=3\n")
+	s.mustFailAfterPreview(t, 2, "A must be 1..2", "apply", "-n", dir)
+
+	writeFile(t, filepath.Join(dir, first+".env"), "A=2\n")
+	writeFile(t, filepath.Join(dir, second+".env"), "A=2\n")
+	s.mustFailAfterPreview(t, 1, "undoing "+first+"; rolled back", "apply", "-y", dir, "-wait", "1m", "-rollback")
+	if got := s.mustRun("get", first, "A"); got != "1" {
+		t.Errorf("A = %q after the rollback, want 1", got)
+	}
+	s.mustFailAfterPreview(t, 1, "applied: "+first+"; remaining: "+second, "apply", "-y", dir)
+
+	isNodeDown.Store(true)
+	code, _, stderr := s.run("", "set", first, "A=1", "-wait", "1ms", "-rollback")
+	if code != 1 || !strings.Contains(stderr, "node3; the rollout is not complete") || !strings.Contains(stderr, "node3; rolled back") {
+		t.Errorf("with a node down: got exit status %d, stderr %q; want a warning and a rollback", code, stderr)
+	}
+}
+
+// TestApplyCompilesRulesOnce counts allocations, of which compiling a rule takes dozens.
+func TestApplyCompilesRulesOnce(t *testing.T) {
+	rules := map[string]typedValue{rulesKey: {Value: "web"}}
+	p := plan{namespaceFile: namespaceFile{ns: "web"}}
+	const count = 200
+	for i := range count {
+		key := fmt.Sprint("URL_", i)
+		rules[key] = typedValue{Value: `https://\S+`}
+		p.differences = append(p.differences, difference{Key: key, To: &entry{Value: "https://example.com"}})
+	}
+	sets := []*ruleSet{newRuleSet("rules", rules)}
+	check := func() { p.ruleProblems(sets, new(ruleCache)) }
+	if allocs := testing.AllocsPerRun(1, check); allocs > 20*count {
+		t.Errorf("checking %d values took %v allocations", count, allocs)
+	}
+
+	p.desired = rules // the same values are now checked as rules
+	if allocs := testing.AllocsPerRun(1, check); allocs > 20*count {
+		t.Errorf("checking %d rules took %v allocations", count, allocs)
+	}
+}
+
+// Tests of import and export that testdata/script/import.txtar cannot express.
+
+func TestSuggestImport(t *testing.T) {
+	t.Parallel()
+	for input, want := range map[string]fileFormat{
+		`{"a":{"b":1}}`:                      formatJSON,
+		"{\"a\":1, // why\n}":                formatJSON,
+		"server:\n  port: 80\n":              formatYAML,
+		"# why\r\n---\r\n- a\r\n":            formatYAML,
+		"[server]\nport = 80\n":              formatTOML,
+		"title = \"x\"\n":                    formatTOML,
+		"spring.datasource.url=x\n":          formatProperties,
+		`url=https\://shop`:                  formatProperties,
+		"! why\nkey value\n":                 formatProperties,
+		`{"a":1,"b":[{}]}`:                   "",
+		`{"a":`:                              "",
+		`[{"key":"web/a.b","value":"MQ=="}]`: "",
+		"A=1\nexport b='x.y=1'\nC = \"3\"\n": "",
+		"A='\nserver:\n[x]\na.b=1\n'\nB=2":   "",
+		"A=1\ufeffB=2":                       "",
+		"":                                   "",
+	} {
+		got := suggestImport("web", []byte(input))
+		if (got == "") != (want == "") || want != "" && !strings.Contains(got, "-format "+string(want)) {
+			t.Errorf("%q: got %q, want the format %q", input, got, want)
+		}
+	}
+}
+
+// FuzzParseTyped checks that the body that clients send for an import decodes to what they encoded.
+func FuzzParseTyped(f *testing.F) {
+	f.Add(`{"a/b":{"value":"null","type":"json"},"c":{"value":""}}`)
+	f.Add(`{"a":null}`)
+	f.Fuzz(func(t *testing.T, body string) {
+		values, err := parseTyped([]byte(body))
+		if err != nil {
+			return
+		}
+		b, err := marshalTyped(values)
+		if again, _ := parseTyped(b); err != nil || !maps.Equal(values, again) {
+			t.Errorf("got %v, %v; want %v", again, err, values)
+		}
+	})
+}
+
+func TestImportOffersEncryption(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	s.mustRun("set", "import-offer", recipientsKey+"="+"age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p")
+	path := filepath.Join(t.TempDir(), "app.yaml")
+	if err := os.WriteFile(path, []byte("db: {password: Tr0ub4dor3, host: h}"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	accept := func(printed string) string {
+		if strings.Contains(printed, "look like passwords: db/password. Encrypt them?") {
+			return "y\n"
+		}
+		return ""
+	}
+	code, out := s.runInTerminal(accept, "import", "import-offer", path)
+	if code != 0 || strings.Contains(out, "Tr0ub4dor3") || !isEncrypted(n.get(t, "import-offer", "db/password").Value) {
+		t.Errorf("got exit code %d and %q, want db/password encrypted", code, out)
+	}
+}
+
+// BenchmarkImportExport measures both commands, including process start, with the most keys that one
+// revision can hold. The target is two seconds each.
+func BenchmarkImportExport(b *testing.B) {
+	keys := maxChanges
+	if testing.Short() {
+		keys = 100
+	}
+	values := map[string]typedValue{}
+	for i := range keys {
+		values[fmt.Sprintf("service%d/setting%d", i/50, i%50)] = typedValue{fmt.Sprintf("value number %d", i), "string"}
+	}
+	s := newShell(b, adminKey, startCluster(b, 1).leader())
+	for _, name := range formatNames {
+		text, err := renderDocument(fileFormat(name), values)
+		if fileFormat(name) == formatEnv {
+			text, err = exportNaming.render(values, envQuote, false)
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+		ns, round := "", 0
+		b.Run("import/format="+name, func(b *testing.B) {
+			for b.Loop() {
+				ns, round = fmt.Sprint(name, round), round+1
+				if code, _, stderr := s.run(string(text), "import", ns, "-", "-format", name); code != 0 {
+					b.Fatal(stderr)
+				}
+			}
+		})
+		b.Run("export/format="+name, func(b *testing.B) {
+			if ns == "" {
+				b.Skip("needs the import")
+			}
+			for b.Loop() {
+				if _, stdout, stderr := s.run("", "export", ns, "-format", name); len(stdout) != len(text) {
+					b.Fatalf("got %d bytes, want %d: %s", len(stdout), len(text), stderr)
+				}
+			}
+		})
 	}
 }

@@ -1,3 +1,5 @@
+// Tests of the commands that share secrets. secret_sharing_test.go covers the server.
+
 package main
 
 import (

@@ -583,16 +583,6 @@ func hasOtherLogin(logins []savedLogin, urls []string) bool {
 	return slices.ContainsFunc(logins, func(l savedLogin) bool { return !containsAny(l.addresses(), urls) })
 }
 
-// containsAny reports whether list contains an element of wanted.
-func containsAny(list, wanted []string) bool {
-	return slices.ContainsFunc(wanted, func(s string) bool { return slices.Contains(list, s) })
-}
-
-// containsAll reports whether list contains every element of wanted.
-func containsAll(list, wanted []string) bool {
-	return !slices.ContainsFunc(wanted, func(s string) bool { return !slices.Contains(list, s) })
-}
-
 const nodeRefreshInterval = 24 * time.Hour
 
 // refreshNodes updates the discovered nodes of a login once a day, so that the client can fail over

@@ -1,5 +1,5 @@
 // The config family reads the server's flags and configuration file. It may use the shared files
-// (api, config, format, os and secret.go), and leaves the section Auth to auth_apikey.go and
+// (api, config, format, os, util and secret.go), and leaves the section Auth to auth_apikey.go and
 // auth_jwt.go.
 //
 // This file loads and validates both. main.go reloads the file on SIGHUP.

@@ -1,5 +1,6 @@
 // The format family converts between settings and files or environment variables. It serves the
-// server and the CLI, so it may use only the shared files: api, config, format, os and secret.go.
+// server and the CLI, so it may use only the shared files: api, config, format, os, util and
+// secret.go.
 //
 // This file maps JSON, YAML, TOML and properties files to keys and back. Each format is parsed into
 // a tree of docNodes, whose leaves become keys; rendering rebuilds the tree from the keys. The
@@ -126,19 +127,6 @@ var (
 	errDocumentTooLarge = errTooLarge.errorf("the document exceeds the limit of %d values or %d bytes; split it",
 		maxDocumentNodes, maxDocumentBytes)
 )
-
-// countBytes returns how many bytes of text are among chars. Applied to the punctuation of a
-// format, it bounds the number of values without parsing.
-func countBytes[T string | []byte](text T, chars string) (n int) {
-	var counts [256]int
-	for i := range len(text) {
-		counts[text[i]]++
-	}
-	for _, c := range []byte(chars) {
-		n += counts[c]
-	}
-	return n
-}
 
 // noBreakSpace looks like a space in text copied from a web page, but no format treats it as one.
 const noBreakSpace = "\u00a0"

@@ -59,7 +59,7 @@ func TestCommandsUseClient(t *testing.T) {
 		if found != nil {
 			t.Errorf("%s uses %v; add a method to client.go instead", file, found)
 		}
-	}, "cli.go", "cli_*.go", "run.go", "run_*.go")
+	}, "cli.go", "cli_*.go", "run.go", "run_*.go", "sync.go", "sync_*.go")
 }
 
 // TestStoreIsIndependent checks that the FSM and the store know nothing of HTTP or of the Raft node.
@@ -77,7 +77,7 @@ func TestStoreIsIndependent(t *testing.T) {
 }
 
 // families lists the prefixes of the source files. CONTRIBUTING.md describes them.
-var families = strings.Fields("main config api raft fsm store audit auth http write rollout secret format client cli run os")
+var families = strings.Fields("main config api raft fsm store audit auth http write rollout secret format client cli run sync os util harness")
 
 // familyOf returns the prefix of a file's name.
 func familyOf(file string) string {
@@ -104,12 +104,12 @@ func TestFamilies(t *testing.T) {
 
 // isShared reports whether a file serves both the server and the CLI.
 func isShared(file string) bool {
-	return file == "secret.go" || slices.Contains([]string{"api", "config", "format", "os"}, familyOf(file))
+	return file == "secret.go" || slices.Contains([]string{"api", "config", "format", "os", "util"}, familyOf(file))
 }
 
 // isClientSide reports whether a file belongs to the CLI.
 func isClientSide(file string) bool {
-	return slices.Contains([]string{"cli", "client", "run"}, familyOf(file))
+	return slices.Contains([]string{"cli", "client", "run", "sync"}, familyOf(file))
 }
 
 // mayUse reports whether a file may use the names that another one declares.
@@ -117,6 +117,8 @@ func mayUse(file, other string) bool {
 	switch {
 	case file == "config.go": // each credential defines and checks its own part of the section Auth
 		return isShared(other) || other == "auth_apikey.go" || other == "auth_jwt.go"
+	case file == "util.go":
+		return other == file
 	case isShared(file):
 		return isShared(other)
 	case isClientSide(file), file == "main.go":

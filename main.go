@@ -525,27 +525,6 @@ func listen(host string, port int) (net.Listener, error) {
 	return ln, err
 }
 
-// sleepContext sleeps for d. It returns false if ctx is done first.
-func sleepContext(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// pollUntil waits until f returns true, for conditions that offer no notification. It returns false
-// if ctx is done first.
-func pollUntil(ctx context.Context, f func() bool) bool {
-	for !f() {
-		if !sleepContext(ctx, 10*time.Millisecond) {
-			return false
-		}
-	}
-	return true
-}
-
 // version returns the module version that the go command derived from the tag or commit, or "devel"
 // if there is none. The result includes the commit if it is known.
 func version() string {

@@ -1,6 +1,7 @@
 //go:build integration
 
-// Tests against third-party software: proxies, shells, dotenv readers and API clients.
+// Tests against third-party software: proxies, shells, dotenv readers, API clients, the schema of
+// OpenAPI and an OIDC provider.
 
 package main
 
@@ -12,15 +13,22 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pb33f/libopenapi/datamodel"
+	"github.com/zitadel/oidc/v3/example/server/exampleop"
+	"github.com/zitadel/oidc/v3/example/server/storage"
 )
 
 // A reverseProxy is a third-party reverse proxy. In its configuration and command, NODE (or
@@ -881,5 +889,103 @@ func TestAgeDecryptsLabelledSecrets(t *testing.T) {
 		if out, err := cmd.CombinedOutput(); string(out) != "hunter2" || readLabel(secret).ns != "age-tool" {
 			t.Errorf("%s: got %q, %v, label %+v; want hunter2 and a label", key, out, err, readLabel(secret))
 		}
+	}
+}
+
+// Tests of single sign-on against a real OIDC provider, Zitadel's example server.
+
+// A userStore holds the users of the Zitadel provider, by name.
+type userStore map[string]*storage.User
+
+func (s userStore) GetUserByID(id string) *storage.User {
+	for _, u := range s {
+		if u.ID == id {
+			return u
+		}
+	}
+	return nil
+}
+
+func (s userStore) GetUserByUsername(name string) *storage.User { return s[name] }
+
+func (s userStore) ExampleClientID() string { return "service" }
+
+// startZitadel starts an OIDC provider for the cluster at the given URL.
+func startZitadel(tb testing.TB, cluster string, users userStore) (address string) {
+	srv := httptest.NewUnstartedServer(nil)
+	address = "http://" + srv.Listener.Addr().String()
+	client := storage.WebClient("confman", "client secret", cluster+callbackPath)
+	srv.Config.Handler = exampleop.SetupServer(address, storage.NewStorageWithClients(users, map[string]*storage.Client{"confman": client}),
+		slog.New(slog.DiscardHandler), false)
+	srv.Start()
+	tb.Cleanup(srv.Close)
+	return address
+}
+
+// startZitadelCluster is startSSOCluster with the provider zitadel. Only ana has a verified email.
+func startZitadelCluster(tb testing.TB) (c *cluster, address string) {
+	c, address, _ = startSSOCluster(tb, func(address string) map[string]any {
+		zitadel := startZitadel(tb, address, userStore{
+			"ana": {ID: "1", Username: "ana", Password: "secret", Email: "Ana@acme.com", EmailVerified: true},
+			"bob": {ID: "2", Username: "bob", Password: "secret", Email: "bob@acme.com"},
+		})
+		return map[string]any{"Name": "zitadel", "Url": zitadel, "ClientId": "confman", "ClientSecret": "client secret", "Scopes": []string{storage.CustomScope}}
+	})
+	return c, address
+}
+
+// TestZitadelLogin requires a claim that Zitadel reports only at its userinfo endpoint.
+func TestZitadelLogin(t *testing.T) {
+	t.Parallel()
+	c, address := startZitadelCluster(t)
+	v := ssoClient{tb: t, baseURL: address}
+	_, msg := v.login("zitadel", "ana")
+	if !strings.Contains(msg, "no API key matches") {
+		t.Errorf("got %s, want a refusal", msg)
+	}
+
+	newShell(t, adminKey, c.nodes...).wantExit(0, "", "key add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
+	ana, msg := v.login("zitadel", "ana")
+	if ana == "" {
+		t.Fatal(msg)
+	}
+	mustContain(t, v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
+	_, msg = v.login("zitadel", "bob")
+	if !strings.Contains(msg, "no verified email") {
+		t.Errorf("got %s, want a refusal", msg)
+	}
+}
+
+// The test below validates openapi.json against the schema of OpenAPI, which takes several modules.
+
+// TestOpenAPIValid checks that the spec is valid OpenAPI 3.1, that its references resolve, and that
+// its operation IDs are unique.
+func TestOpenAPIValid(t *testing.T) {
+	t.Parallel()
+	metaSchema, err := compileSchema([]byte(datamodel.OpenAPI31SchemaData))
+	if err != nil {
+		t.Fatal(err)
+	}
+	spec := publishedSpec(t)
+	if err := metaSchema.Validate(spec.doc); err != nil {
+		t.Error(err)
+	}
+	invalid := publishedSpec(t)
+	failure, _ := invalid.resolve("/components/responses/Failure")
+	failure.(map[string]any)["unknown"] = true
+	if metaSchema.Validate(invalid.doc) == nil {
+		t.Error("a response with an unknown field is valid")
+	}
+	for _, m := range regexp.MustCompile(`"\$ref": "#([^"]+)"`).FindAllSubmatch(openapiJSON, -1) {
+		if target, _ := spec.resolve(string(m[1])); target == nil {
+			t.Errorf("%s does not resolve", m[0])
+		}
+	}
+	ids := map[string]bool{}
+	for _, m := range regexp.MustCompile(`"operationId": "(\w+)"`).FindAllSubmatch(openapiJSON, -1) {
+		if ids[string(m[1])] {
+			t.Errorf("duplicate operationId %s", m[1])
+		}
+		ids[string(m[1])] = true
 	}
 }

@@ -11,8 +11,7 @@
 //   - A bad value is rolled back wherever the rules allow. Otherwise it is reported, also if no
 //     instance survives it.
 //
-// rollout_simulation_override_test.go has those of -now, and rollout_simulation_outage_test.go those
-// of a group that keeps crashing.
+// Those of -now, and of a group that keeps crashing, stand beside their schedules.
 
 package main
 

@@ -1,6 +1,6 @@
 // The secret family holds encryption, recipients, sharing rules and password detection. This file
-// serves the server and the CLI, so it may use only the shared files: api, config, format and os.
-// The others may also use the rest of the server, but not cli, client or run.
+// serves the server and the CLI, so it may use only the shared files: api, config, format, os and
+// util. The others may also use the rest of the server, but not cli, client, run or sync.
 //
 // This file encrypts and decrypts secrets, which are values in age's ASCII-armored format. The CLI
 // encrypts a secret before sending it and decrypts it on the machine that runs the application, so

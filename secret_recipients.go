@@ -396,16 +396,3 @@ func (g grouping) lines(format string) (lines []string) {
 func (g grouping) names() []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(g))...))))
 }
-
-// uniqueStrings concatenates lists and keeps the first occurrence of each string.
-func uniqueStrings(lists ...[]string) (unique []string) {
-	seen := map[string]bool{}
-	for _, list := range lists {
-		for _, s := range list {
-			if !seen[s] {
-				unique, seen[s] = append(unique, s), true
-			}
-		}
-	}
-	return unique
-}

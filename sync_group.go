@@ -1,6 +1,6 @@
 // This file implements "confman sync -rolling": each object checks in with the leader as a group of
 // one. It takes only the settings that the leader gives it, so the leader's rules for a rollback and for
-// -now apply unchanged. cli_sync_health.go turns the state of its pods into that of an instance.
+// -now apply unchanged. sync_health.go turns the state of its pods into that of an instance.
 
 package main
 

@@ -1,5 +1,5 @@
-// Tests of "confman sync" in the simulated cluster of cli_sync_cluster_test.go.
-// cli_sync_integration_test.go uses the real API server and controllers.
+// Tests of "confman sync" in the simulated cluster of sync_cluster_test.go.
+// sync_integration_test.go uses the real API server and controllers.
 
 package main
 

@@ -1,0 +1,208 @@
+// This file holds the forwarder of "confman log -f -state", which pipes each change to another
+// command at least once, and saves its position in a file.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// A forwarder pipes each event to a command, for "confman log -f -state FILE -- COMMAND". FILE
+// records its position, so events are delivered in order and at least once even if confman, the
+// command or a node fails.
+type forwarder struct {
+	command []string
+	selects func(event) bool
+	timeout time.Duration // of one run of the command; 0 for none
+	file    *os.File      // see logPosition
+	last    logPosition   // of the last event that was accepted or skipped; no ID on the first run
+}
+
+// A logPosition is an event of one cluster. Another cluster can have the same ID, but not the same
+// hash. A state file holds it as:
+//
+//	42-0
+//	42-0 46896e8d3cfce4c8e06341ea145dbba77808897123b79746006a5579c5389be7
+//
+// Older versions read and overwrite only the first line, so the second counts only while it repeats
+// that ID. The file is overwritten in place, and anything else is left over from a longer ID.
+type logPosition struct {
+	id   string
+	hash string // empty if unknown
+}
+
+// newForwarder opens and locks a state file, waiting while another process holds it.
+func newForwarder(name string, command []string) (*forwarder, error) {
+	if _, err := exec.LookPath(command[0]); err != nil {
+		return nil, reportStartError(command[0], err)
+	}
+	file, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	for warned := false; errors.Is(tryLockFile(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
+		if !warned {
+			warned = true
+			warnf("%s is locked by another process; waiting", name)
+		}
+	}
+	text, err := io.ReadAll(io.LimitReader(file, 1000))
+	if err != nil {
+		return nil, err
+	}
+	last, err := parseStateFile(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return &forwarder{command: command, file: file, last: last}, nil
+}
+
+// stateFilePattern matches an event ID, which is a revision and an index, and the optional hash.
+var stateFilePattern = regexp.MustCompile(`^([0-9]{1,20}-[0-9]{1,5})\n(?:(\S+) ([0-9a-f]{64})\n)?`)
+
+// parseStateFile returns the position in a state file, which may be empty.
+func parseStateFile(text string) (logPosition, error) {
+	switch m := stateFilePattern.FindStringSubmatch(text); {
+	case text == "":
+		return logPosition{}, nil
+	case m == nil:
+		return logPosition{}, errors.New("not a state file (expected an event ID such as 42-0); choose another file")
+	case m[2] != m[1]:
+		return logPosition{id: m[1]}, nil
+	default:
+		return logPosition{m[1], m[3]}, nil
+	}
+}
+
+// save writes the position to the state file.
+func (f *forwarder) save() error {
+	if _, err := f.file.WriteAt(fmt.Appendf(nil, "%s\n%[1]s %s\n", f.last.id, f.last.hash), 0); err != nil {
+		return err
+	}
+	return f.file.Sync()
+}
+
+// resume checks that a new stream continues the history that the forwarder has seen. hash is that of
+// the event after which the stream starts, or empty if the server does not report it.
+func (f *forwarder) resume(hash string) error {
+	switch {
+	case hash == "" || hash == f.last.hash:
+		return nil
+	case f.last.id == "":
+		f.last.hash = hash // saved with the stream's first ID
+		return nil
+	case f.last.hash == "":
+		f.last.hash = hash
+		return f.save()
+	}
+	return fmt.Errorf("%s belongs to another cluster, in which event %s was a different change; %s",
+		f.file.Name(), f.last.id, f.resetAdvice())
+}
+
+func (f *forwarder) resetAdvice() string {
+	return fmt.Sprintf("if the server was recreated, delete %s and restart with -since 0 to deliver all its changes", f.file.Name())
+}
+
+// deliver runs the command for an event until it succeeds, and then records id. If text is nil, id
+// marks the start of the stream.
+func (f *forwarder) deliver(id string, text []byte) error {
+	if text == nil && f.last.id != "" {
+		return nil
+	}
+	if text == nil {
+		f.last.id = id
+		return f.save()
+	}
+	var e event
+	if err := json.Unmarshal(text, &e); err != nil {
+		return err
+	}
+	f.last = logPosition{id, e.Hash}
+	if !f.selects(e) {
+		return nil
+	}
+	forever := retryPolicy{
+		retryable:  func(err error) bool { return !errors.As(err, new(signalError)) },
+		pause:      time.Second,
+		maxPause:   time.Minute,
+		warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
+		warnOnEach: true,
+	}
+	err := forever.do(context.Background(), func() error { return f.runOnce(id, text) })
+	if sig, ok := errors.AsType[signalError](err); ok {
+		return sig.reraise(os.Getpid() == 1)
+	}
+	return f.save()
+}
+
+// slowCommand is how long the command may run before the forwarder warns about it.
+const slowCommand = 10 * time.Second
+
+// runOnce runs the command with an event on its standard input. It returns a signalError if this
+// process must exit.
+func (f *forwarder) runOnce(id string, text []byte) error {
+	cmd := exec.Command(f.command[0], f.command[1:]...)
+	cmd.Stdin = strings.NewReader(string(text) + "\n")
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	// The command dies with this process, or it could overlap with the next forwarder. A timeout
+	// kills its whole group, because what hangs is usually a child of a script.
+	setProcAttr(cmd, f.timeout > 0)
+
+	slow := time.AfterFunc(slowCommand, func() {
+		advice := ""
+		if f.timeout == 0 {
+			advice = "; use -timeout to kill and retry it"
+		}
+		warnf("event %s: %s is still running after %v and holds up later changes%s", id, f.command[0], slowCommand, advice)
+	})
+	defer slow.Stop()
+	if f.timeout == 0 {
+		return cmd.Run()
+	}
+
+	// Ctrl-C and other signals to this process's group do not reach that of the command.
+	stop := make(chan os.Signal, 1)
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+		if !signal.Ignored(sig) {
+			signal.Notify(stop, sig)
+		}
+	}
+	err := cmd.Start()
+	if err == nil {
+		err = waitOrKill(cmd, f.timeout, stop)
+	}
+	signal.Stop(stop)
+	switch {
+	case len(stop) > 0:
+		return signalError((<-stop).(syscall.Signal))
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("killed after the -timeout of %v", f.timeout)
+	}
+	return err
+}
+
+// skipTrimmed handles a 410 by skipping the events that retention has removed from the audit log.
+// It returns an error if the 410 has another cause.
+func (f *forwarder) skipTrimmed(err error) error {
+	gone, ok := errors.AsType[*apiError](err)
+	if !ok || gone.trimmedThrough == 0 {
+		return fmt.Errorf("%w; %s", err, f.resetAdvice())
+	}
+	warnf("the audit log was trimmed from %s through revision %d; %s will miss those changes",
+		cmp.Or(f.last.id, "the start"), gone.trimmedThrough, f.command[0])
+	f.last = logPosition{id: revisionEnd(gone.trimmedThrough).String()}
+	return nil
+}

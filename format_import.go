@@ -1,0 +1,484 @@
+// This file plans the import of a file into a namespace, with the rules that make it safe to import
+// a file again. The server (http_import.go), "confman import" and "confman set" share them. The
+// formats themselves are in format.go, format_flat.go and format_env.go.
+
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+)
+
+// formatTyped is a file that has already been parsed, and whose secrets have been encrypted: a JSON
+// object of typedFields by key. No other format can hold every key and type. It is write-only.
+const formatTyped fileFormat = "typed"
+
+type typedField struct {
+	Value *string `json:"value"`
+	Type  string  `json:"type,omitzero"` // the default is string
+}
+
+// marshalTyped encodes values in formatTyped.
+func marshalTyped(values map[string]typedValue) ([]byte, error) {
+	fields := map[string]typedField{}
+	for key, v := range values {
+		if v.Type == "string" {
+			v.Type = ""
+		}
+		fields[key] = typedField{&v.Value, v.Type}
+	}
+	return json.Marshal(fields)
+}
+
+func parseTyped(b []byte) (map[string]typedValue, error) {
+	const hint = `send JSON such as {"pool/max":{"value":"20","type":"number"}}`
+	var fields map[string]typedField
+	if msg := decodeStrict(b, &fields); msg != "" {
+		return nil, errBadRequest.quotef("invalid request body: %s; %s", msg, hint)
+	}
+	values := map[string]typedValue{}
+	for key, field := range fields {
+		if field.Value == nil {
+			return nil, errBadRequest.quotef("%q has no value; %s", truncate(key, 100), hint)
+		}
+		values[key] = typedValue{*field.Value, cmp.Or(field.Type, "string")}
+	}
+	return values, nil
+}
+
+// A parsedFile is a file that is to be imported.
+type parsedFile struct {
+	format fileFormat
+	values map[string]typedValue // by key, or in formatEnv by name; without a type, one is inherited
+	notes  []string
+	keys   map[string]string // set by resolve: the key that each name refers to
+
+	asWritten  map[string]typedValue // what to encrypt instead of some values; see parseDocumentAsWritten
+	ignoreCase bool                  // in the spellings of a key; see isDotnetFile
+	literal    bool                  // no key refers to another spelling, because the client has chosen its secrets by key
+
+	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites
+	// secrets and recipients, displaces no other keys, and can delete some.
+	verbatim bool
+	deletes  []string // sorted
+	isProbe  bool     // see modeProbe
+}
+
+// parseFile parses a file in any format. document is as for parseDocument. The error is a problem.
+func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err error) {
+	f = parsedFile{format: format, values: map[string]typedValue{}, literal: format == formatTyped}
+	switch {
+	case document > 1 && (format == formatEnv || format == formatTyped):
+		return f, errBadRequest.errorf("there is no document %d; this format holds only one", document)
+	case format == formatEnv:
+		var settings []setting
+		settings, f.notes, err = parseEnvFile(b)
+		for _, s := range settings {
+			f.values[s.name] = typedValue{Value: s.value}
+		}
+		f.notes = append(f.notes, renamedVariableNotes(settings)...)
+	case format == formatTyped:
+		f.values, err = parseTyped(b)
+	default:
+		f.values, f.asWritten, f.notes, err = parseDocumentAsWritten(format, b, document)
+		if document > 0 {
+			if removed := removeSpringConditions(f.values); removed != nil {
+				f.notes = append(f.notes, "left out "+joinKeys(removed)+", which would apply to every setting in a merged file")
+			}
+		}
+	}
+	if err != nil {
+		return f, err
+	}
+	if len(f.values) == 0 {
+		return f, errNoKeys
+	}
+	for key := range f.values {
+		if err := checkKey(key); err != nil {
+			return f, err
+		}
+	}
+	return f, nil
+}
+
+// parsed returns a flat file in the form that resolve and planImport take.
+func (flat importFile) parsed() (parsedFile, error) {
+	f := parsedFile{values: map[string]typedValue{}, notes: flat.notes, verbatim: true}
+	if flat.object == nil && !flat.isConsulExport {
+		f.format = formatEnv
+	}
+	for _, s := range flat.settings {
+		if first, ok := f.values[s.name]; ok && first.Value != s.value {
+			return f, errBadRequest.quotef("%s appears twice with different values; remove one", truncate(s.name, 100))
+		}
+		f.values[s.name] = typedValue{s.value, flat.typeOf(s)}
+	}
+	for _, key := range slices.Sorted(maps.Keys(flat.object)) {
+		if raw := flat.object[key]; raw.Kind() == 'n' {
+			f.deletes = append(f.deletes, key)
+		} else {
+			f.values[key] = typedValue{jsonValueText(raw), inferType(raw.Kind())}
+		}
+	}
+	return f, nil
+}
+
+// resolveNames returns the key that each name in the file refers to, and a note about those that
+// are spelled differently. In a .env file, the variable name of a stored key also refers to that
+// key. With prune, the file replaces the namespace, so only a secret keeps its spelling.
+func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys map[string]string, notes []string, err error) {
+	var variables keySet
+	if f.format == formatEnv {
+		variables = newKeySet(maps.Keys(stored))
+	}
+	keys, names := map[string]string{}, slices.Sorted(maps.Keys(f.values))
+	listed := map[string]typedValue{}
+	for _, name := range names {
+		keys[name] = name
+		if f.format == formatEnv {
+			if keys[name], err = variables.resolve(name); err != nil {
+				return nil, nil, errConflict.quotef("%v", err)
+			}
+		}
+		listed[keys[name]] = typedValue{}
+	}
+	if f.literal {
+		return keys, nil, nil
+	}
+
+	staying, relativeOf := maps.Clone(stored), f.relatives()
+	maps.DeleteFunc(staying, func(key string, old typedValue) bool {
+		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		_, isListed := listed[key]
+		return isDeleted || relativeOf(key) != "" || prune && !isListed && !isEncrypted(old.Value)
+	})
+	spellings, err := respell(staying, listed, (&merger{isDotnet: f.ignoreCase}).id)
+	if err != nil {
+		return nil, nil, err
+	}
+	secrets, err := secretSpellings(staying, listed)
+	maps.Copy(spellings, secrets)
+	var respelled []string
+	for _, name := range names {
+		if key, ok := spellings[keys[name]]; ok {
+			keys[name], respelled = key, append(respelled, name+" as "+key)
+		}
+	}
+	if respelled != nil {
+		notes = []string{"using the existing spelling of the same setting: " + joinKeys(respelled)}
+	}
+	return keys, notes, err
+}
+
+// resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type
+// if the file gives none. prune is as for planImport.
+func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parsedFile, err error) {
+	out = f
+	if out.keys, out.notes, err = f.resolveNames(stored, prune); err != nil {
+		return out, err
+	}
+	out.values = map[string]typedValue{}
+	out.asWritten = map[string]typedValue{}
+	out.notes = slices.Concat(f.notes, out.notes)
+	nameOf := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(f.values)) {
+		key, v := out.keys[name], f.values[name]
+		if written, ok := f.asWritten[name]; ok {
+			out.asWritten[key] = written
+		}
+		if f.format == formatProperties && key != name { // it has no types, and the key came from a file that had
+			v.Type = ""
+		}
+		if isUntyped := f.format == formatEnv || f.format == formatProperties; isUntyped && v == (typedValue{}) && stored[key].isNull() { // as it was exported
+			v = stored[key]
+		}
+		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
+			return out, errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
+				truncate(other, 100), truncate(name, 100), truncate(key, 100))
+		} else if ok {
+			continue
+		}
+		old := stored[key]
+		if v.Type == "" {
+			var note string
+			v.Type, note = inheritType(key, old, v.Value)
+			if f.verbatim {
+				v.Type = keptType(old, v.Value)
+			}
+			isPlaceholder := f.isProbe && v.Value == ""
+			if note != "" && !isEncrypted(old.Value) && !isPlaceholder { // a secret is usually kept
+				out.notes = append(out.notes, note)
+			}
+		}
+		nameOf[key], out.values[key] = name, v
+	}
+	return out, nil
+}
+
+// inheritType returns the type of an untyped value that replaces old: the old type if the value is
+// valid for it, and otherwise string, with a note. The type of a secret is that of its plaintext.
+func inheritType(key string, old typedValue, value string) (typ, note string) {
+	if isEncrypted(old.Value) && !isEncrypted(value) {
+		old.Type = readLabel(old.Value).typ
+	}
+	switch {
+	case old.Type == "" || isEncrypted(value) && value != old.Value:
+		return "string", ""
+	case old.Type == "datetime" && isTOMLDatetime(old.Value) && !isTOMLDatetime(value):
+		// Any value is valid for this type, because users could choose its name before it had a meaning.
+		return old.Type, truncate(key, 100) + " is no longer a TOML date or time, so it is exported as a string"
+	case checkType(value, old.Type) == nil:
+		return old.Type, ""
+	}
+	return "string", fmt.Sprintf("%s changes from %s to string, because %s",
+		truncate(key, 100), old.Type, typeRequirements[old.Type])
+}
+
+// keptType is inheritType for a write that is stored verbatim, and does not look into secrets.
+func keptType(old typedValue, value string) string {
+	if checkType(value, old.Type) == nil {
+		return old.Type
+	}
+	return "string"
+}
+
+// selectKeys returns the keys of the resolved file that names refer to, directly or as variable
+// names.
+func (f parsedFile) selectKeys(names []string) (selected []string, err error) {
+	keys := newKeySet(maps.Keys(f.values))
+	for _, name := range names {
+		key, err := keys.resolve(cmp.Or(f.keys[name], name))
+		if err != nil {
+			return nil, errBadRequest.quotef("%v", err)
+		}
+		if !keys.exists[key] {
+			for parent := range keyAncestors(strings.ReplaceAll(name, "[", "/")) {
+				if f.values[parent].Type == "json" {
+					return nil, errBadRequest.quotef("cannot encrypt %s: %s is stored as one value; select %[2]s instead",
+						truncate(name, 100), truncate(parent, 100))
+				}
+			}
+			return nil, errBadRequest.quotef("cannot encrypt %s: the file has no such key; "+
+				"write nested keys with slashes, as in db/password", truncate(name, 100))
+		}
+		selected = append(selected, key)
+	}
+	return selected, nil
+}
+
+// protect keeps the resolved file from overwriting the stored recipients, and the stored secrets
+// that it may not replace. Such a secret becomes redactedValue, which planImport skips.
+func (f *parsedFile) protect(stored map[string]typedValue, mayReplace func(key string) bool) {
+	for key, v := range f.values {
+		switch old, exists := stored[key]; {
+		case key == recipientsKey && exists:
+			if v.Value != old.Value {
+				f.notes = append(f.notes, `kept `+recipientsKey+`, which differs in the file; use "confman share" to change it`)
+			}
+			delete(f.values, key)
+		case isEncrypted(old.Value) && !mayReplace(key):
+			f.values[key] = typedValue{redactedValue, "string"}
+		}
+	}
+}
+
+// keepText restores the original text of the values that are about to be encrypted.
+func (f *parsedFile) keepText(isSelected func(key string) bool) {
+	for key, v := range f.asWritten {
+		if _, ok := f.values[key]; ok && isSelected(key) {
+			f.values[key] = v
+		}
+	}
+}
+
+// planImport returns the changes that import a resolved file into a namespace, and notes that name
+// what is kept and what is deleted. With prune, it also deletes the keys that the file omits, except
+// for those that it could not have set: secrets and recipients or, for a verbatim .env file, the
+// keys that have no variable.
+func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (changes []change, notes responseExtras, err error) {
+	if f.verbatim {
+		changes, err = f.planVerbatim(stored, prune)
+		return changes, responseExtras{Notes: f.notes}, err
+	}
+
+	// A client that parsed the file has selected the secrets to replace by encrypting them.
+	isTyped := f.format == formatTyped
+	list, hasList := f.values[recipientsKey]
+	if old, ok := stored[recipientsKey]; isTyped && hasList && ok && old.Value != list.Value {
+		return nil, notes, errConflict.errorf("%s differs from the stored list, which an import never changes; "+
+			"encrypt for the stored recipients and try again", recipientsKey)
+	}
+	f.values = maps.Clone(f.values)
+	f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
+
+	plan := importPlan{file: f, stored: stored}
+	if err := plan.setValues(); err != nil {
+		return nil, notes, err
+	}
+	if err := plan.settleOthers(prune); err != nil {
+		return nil, notes, err
+	}
+	return plan.changes, plan.notes(), nil
+}
+
+// planVerbatim is planImport for a verbatim file. A .env file must not leave a variable ambiguous.
+func (f parsedFile) planVerbatim(stored map[string]typedValue, prune bool) (changes []change, _ error) {
+	isEnv := f.format == formatEnv
+	var variables keySet
+	if isEnv {
+		variables = newKeySet(maps.Keys(stored))
+		if err := variables.names.check(); err != nil && prune {
+			return nil, err
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(f.values)) {
+		changes = append(changes, change{key, new(f.values[key].Value), f.values[key].Type})
+	}
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		_, isImported := f.values[key]
+		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		isSettable := !isEnv || variables.names.keys[envName(key)] == key
+		if !isImported && (isDeleted || prune && isSettable) {
+			changes = append(changes, change{Key: key})
+		}
+	}
+	if isEnv {
+		return changes, variables.namesAfter(changes).check()
+	}
+	return changes, nil
+}
+
+// An importPlan is what becomes of each key when a file that is not verbatim is imported.
+type importPlan struct {
+	file   parsedFile
+	stored map[string]typedValue
+
+	changes   []change
+	kept      []string // secrets that the import would otherwise replace or delete
+	omitted   []string // keys that the file lacks, and that stay
+	displaced []string // keys that are deleted to make room for an imported one
+	after     []string // the keys of the namespace afterwards
+}
+
+// setValues plans the keys that the file has.
+func (p *importPlan) setValues() error {
+	for _, key := range slices.Sorted(maps.Keys(p.file.values)) {
+		p.after = append(p.after, key)
+		switch v := p.file.values[key]; {
+		case v.Value != redactedValue:
+			p.changes = append(p.changes, change{key, &v.Value, v.Type})
+		case isEncrypted(p.stored[key].Value):
+			p.kept = append(p.kept, key)
+		default:
+			return errConflict.quotef(`%s is not an existing secret, so %s is not a valid value; `+
+				`use "confman copy" to copy secrets`, truncate(key, 100), redactedValue)
+		}
+	}
+	return nil
+}
+
+// settleOthers plans the stored keys that the file lacks.
+func (p *importPlan) settleOthers(prune bool) error {
+	relativeOf := p.file.relatives()
+	for _, key := range slices.Sorted(maps.Keys(p.stored)) {
+		if _, isImported := p.file.values[key]; isImported {
+			continue
+		}
+		isProtected := isEncrypted(p.stored[key].Value) || key == recipientsKey
+		switch relative := relativeOf(key); {
+		case relative != "" && isProtected:
+			return errConflict.quotef("importing %s would delete %s, which holds a secret or its recipients, "+
+				"so nothing was changed; delete that key first, or remove %[1]s from the file",
+				truncate(relative, 100), truncate(key, 100))
+		case relative != "":
+			p.changes, p.displaced = append(p.changes, change{Key: key}), append(p.displaced, key)
+		case prune && !isProtected:
+			p.changes = append(p.changes, change{Key: key})
+		case key == recipientsKey:
+			p.after = append(p.after, key)
+		case prune:
+			p.after, p.kept = append(p.after, key), append(p.kept, key)
+		default:
+			p.after, p.omitted = append(p.after, key), append(p.omitted, key)
+		}
+	}
+	return nil
+}
+
+func (p *importPlan) notes() (notes responseExtras) {
+	notes.Notes = p.file.notes
+	notes.addNote(codeSecretsKept, p.kept,
+		"kept the existing secrets "+joinKeys(p.kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
+	if p.omitted != nil {
+		notes.Notes = append(notes.Notes, "kept the keys that the file lacks: "+joinKeys(p.omitted))
+	}
+	if p.displaced != nil {
+		notes.Notes = append(notes.Notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(p.displaced))
+	}
+	notes.Notes = append(notes.Notes, p.file.sharedVariableNotes(p.after, p.stored)...)
+	return notes
+}
+
+// relatives returns a function that finds the key of the file that displaces a stored key: one of
+// its ancestors or descendants, or "".
+func (f parsedFile) relatives() func(key string) string {
+	if f.verbatim {
+		return func(string) string { return "" }
+	}
+	descendants := map[string]string{} // by ancestor
+	for _, key := range slices.Sorted(maps.Keys(f.values)) {
+		for parent := range keyAncestors(key) {
+			descendants[parent] = key
+		}
+	}
+	return func(key string) string {
+		relative := descendants[key]
+		for parent := range keyAncestors(key) {
+			if _, imported := f.values[parent]; imported {
+				relative = parent
+			}
+		}
+		return relative
+	}
+}
+
+// sharedVariableNotes warns about the keys that share a variable name and involve the file.
+func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedValue) (notes []string) {
+	describe := func(key string) string {
+		if isEncrypted(stored[key].Value) {
+			return "the secret " + key
+		}
+		return key
+	}
+	inFile := func(key string) bool {
+		_, ok := f.values[key]
+		return ok
+	}
+	var ambiguous, hidden []string
+	_, _, names := exportNaming.names(slices.Values(keys))
+	for _, name := range slices.Sorted(maps.Keys(names.collisions)) {
+		switch pair := names.collisions[name]; {
+		case !slices.ContainsFunc([]string{name, pair[0], pair[1]}, inFile):
+		case names.keys[name] != name && (stored[pair[0]] == typedValue{} || stored[pair[1]] == typedValue{}): // see clashNotes
+		case names.keys[name] != name:
+			ambiguous = append(ambiguous, fmt.Sprintf("%s and %s (%s)", describe(pair[0]), describe(pair[1]), name))
+		default:
+			for _, key := range withoutStrings(pair[:], []string{name}) {
+				hidden = append(hidden, describe(name)+" hides "+describe(key))
+			}
+		}
+	}
+	if ambiguous != nil {
+		notes = append(notes, "keys that share a variable name can be read as files, but not as variables: "+joinKeys(ambiguous))
+	}
+	if hidden != nil {
+		notes = append(notes, "keys share a variable name, so wherever variables are used, "+joinKeys(hidden)+
+			"; delete the key that you do not need")
+	}
+	return notes
+}
