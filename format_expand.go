@@ -193,7 +193,7 @@ type expander struct {
 	before func(layer int) (nameScope, error)   // merges the layers that precede one
 	reveal func(layerValue) (typedValue, error) // replaces a secret that is needed and still encrypted
 
-	notes             []string        // see format_expand.go
+	notes             []string        // see valueExpansion.note
 	started, finished map[string]bool // by key
 	inserted          int             // bytes so far
 }
