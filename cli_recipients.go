@@ -438,7 +438,7 @@ func (c *cli) warnStillRecipient(ctx context.Context, name string) {
 	if len(keys) == 0 {
 		return
 	}
-	secrets, _ := c.loadAccess(ctx, "*")
+	secrets, _, _ := c.listSecrets(ctx, "*")
 	readable := grouping{}
 	for _, s := range secrets {
 		isTheirs := slices.ContainsFunc(s.Access, func(a access) bool { return a.CanDecrypt && a.isAmong(keys) })

@@ -108,7 +108,7 @@ func TestRolloutFailure(t *testing.T) {
 		{after: "a" + rolling + ":running:2", want: "no leader has a verdict", rollsBack: true},
 		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone .API key app.: node@a$", rollsBack: true},
 	} {
-		r := release{"web", 2, parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts, true)
+		r := release{"web", 2, parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts)
 		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
 			t.Errorf("%+v: got %q, and a rollback: %v", test, got, r.isUnsuccessful())
 		}
@@ -121,8 +121,8 @@ func TestRolloutFailure(t *testing.T) {
 // TestWaitOutlastsWarmUp checks that -wait does not conclude from a new leader that nothing is running.
 func TestWaitOutlastsWarmUp(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct{ hasVerdicts, isKnown, want bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
-		r := release{ns: "web", revision: 2}.judge(nil, nil, rolloutList{Known: test.isKnown}, test.hasVerdicts)
+	for _, test := range []struct{ isKnown, want bool }{{false, true}, {true, false}} {
+		r := release{ns: "web", revision: 2}.judge(nil, nil, rolloutList{Known: test.isKnown})
 		if r.isInProgress(time.Now()) != test.want || r.failure() != "" {
 			t.Errorf("%+v: got %+v", test, r)
 		}
@@ -216,7 +216,7 @@ func TestWaitNamesEarlierChange(t *testing.T) {
 			n.waitForRollout(t, ns, rolloutInProgress, 1)
 		}
 		verdicts := n.rollouts(t, adminKey, fmt.Sprintf("namespace=%s&revision=%d", ns, own.revision))
-		mustContain(t, own.judge(nil, nil, verdicts, true).failure(), fmt.Sprintf("%s@%d", ns, earlier))
+		mustContain(t, own.judge(nil, nil, verdicts).failure(), fmt.Sprintf("%s@%d", ns, earlier))
 	}
 }
 
@@ -269,7 +269,7 @@ func TestOneNotePerCause(t *testing.T) {
 	rollback := n.lastEvent(t, "common").Revision
 	checkInAll(status, func(r groupView) bool { return r.Target.at(0) == rollback })
 	verdicts := n.rollouts(t, adminKey, fmt.Sprint("namespace=common&revision=", bad.revision))
-	conclusion := new(cli).conclusion([]release{bad}, []rollout{bad.judge(nil, nil, verdicts, true)})
+	conclusion := new(cli).conclusion([]release{bad}, []rollout{bad.judge(nil, nil, verdicts)})
 	if quotedCommand(conclusion) != "" || !strings.Contains(conclusion, fmt.Sprint(rollback)) {
 		t.Errorf("got %q, want revision %d and no command", conclusion, rollback)
 	}

@@ -318,8 +318,12 @@ func TestOldServer(t *testing.T) {
 		switch q := r.URL.Query(); {
 		case q.Has("variable"), q.Has("replace-empty"):
 			r.URL.RawQuery += "&unknown"
-		case regexp.MustCompile(`/batch/|/(readers|recipients|secrets)$`).MatchString(r.URL.Path):
+		case regexp.MustCompile(`/batch/|/(readers|recipients|proposals|rollouts)$`).MatchString(r.URL.Path):
 			r.URL.Path = "/api/v1/unknown"
+		case r.URL.Path == "/api/v1/secrets":
+			w.Header().Set("Confman-Node", "node1")
+			fmt.Fprint(w, `{"items":[{"namespace":"web","key":"WITHOUT_ACCESS"}]}`)
+			return
 		case r.URL.Path == "/api/v1/whoami" && lacksGrants.Load():
 			w.Header().Set("Confman-Node", "node1")
 			fmt.Fprint(w, `{"actor":"ana","role":"admin"}`)
@@ -335,12 +339,14 @@ func TestOldServer(t *testing.T) {
 	s.writeText(ns+".env", "A=2\n")
 	for _, line := range []string{
 		"status", "key", "readers NS", "secrets", "share NS", "set NS A=2", "rm NS A", "copy -y NS NS-copy", "apply -y NS.env",
+		"proposals", "set NS A=2 -wait 1s",
 	} {
 		code, _, stderr := s.run("", strings.Fields(strings.ReplaceAll(line, "NS", ns))...)
 		if code != 1 || strings.Count(stderr, "upgrade") != 1 {
 			t.Errorf("%s: got exit code %d and %q, want advice to upgrade", line, code, stderr)
 		}
 	}
+	s.wantExit(0, "", "run -once -last-good "+ns+" -- true", "upgrade")
 	lacksGrants.Store(true)
 	s.mustFail(1, "upgrade", "unshare", "*", "ana")
 	if _, _, stderr := newShell(t, adminKey, n).run("", "get", ns, "B"); strings.Contains(stderr, "upgrade") {

@@ -362,8 +362,8 @@ func TestDiskFullNamesLargestFile(t *testing.T) {
 	}
 }
 
-// TestStatusOfOlderServer checks the assessment of rows that have no problems field.
-func TestStatusOfOlderServer(t *testing.T) {
+// TestEvidentProblems checks the problems that follow from a node's row.
+func TestEvidentProblems(t *testing.T) {
 	t.Parallel()
 	leader := nodeRow{Role: "leader", Voter: true, Revision: 100}
 	for want, row := range map[string]nodeRow{

@@ -36,8 +36,6 @@ type peerRequest struct {
 	addresses []string      // if set, dial these instead of using a pooled connection
 }
 
-var errUnknownRPC = errors.New("its version does not know this request")
-
 // send sends an RPC and decodes the response into out.
 func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err error) {
 	defer func() {
@@ -71,8 +69,6 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err erro
 	switch {
 	case err != nil:
 		return err
-	case resp.StatusCode == http.StatusNotFound:
-		return errUnknownRPC
 	case resp.StatusCode != http.StatusOK:
 		return errors.New(string(bytes.TrimSpace(body)))
 	}

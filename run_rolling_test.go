@@ -143,7 +143,8 @@ func TestRunRollingNeedsLeader(t *testing.T) {
 	isOld.Store(true)
 	proxy := newNodeProxy(t, n)
 	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if isOld.Load() && r.URL.Path == rolloutsPath {
+		isRecent := r.URL.Path == rolloutsPath || r.URL.Path == "/api/v1/proposals"
+		if isOld.Load() && isRecent {
 			r.URL.Path += "-unknown"
 		}
 		proxy.ServeHTTP(w, r)
@@ -160,7 +161,7 @@ func TestRunRollingNeedsLeader(t *testing.T) {
 	n.put(t, ns, "LEVEL", "3")
 	svc.waitForStderr("keeping the current settings")
 	os.WriteFile(svc.cmd.Dir+"/exit", nil, 0o600)
-	newShell(t, adminKey, n).waitForPrograms(ns, "waiting: the server is too old")
+	newShell(t, adminKey, n).waitForPrograms(ns, "waiting: the leader refuses")
 	svc.checkNotes("1", "exiting", "2")
 	isOld.Store(false)
 	svc.waitForNote("3")

@@ -87,9 +87,6 @@ func (r *grantReader) read(want revisions, at uint64) (labelledLayers, error) {
 // join makes the object start with its group's last good settings, if there are any that it can hold.
 func (r *grantReader) join(ctx context.Context) error {
 	record, err := r.link.join(ctx)
-	if errors.Is(err, errOldServer) {
-		return fmt.Errorf("-rolling: %w", err)
-	}
 	if err != nil {
 		return err
 	}

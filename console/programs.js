@@ -12,12 +12,12 @@ const loadPrograms = ns =>
 
 /**
  * Returns the leader's verdicts on the groups of -rolling instances (items), the groups whose
- * API key has lost its access (lockedOut), and its recent rollbacks. An older node has none.
+ * API key has lost its access (lockedOut), and its recent rollbacks.
  */
 export async function loadRollouts(query) {
-  const list = await getPolled('/rollouts', query).catch(ifMissing(null))
+  const list = await getPolled('/rollouts', query)
   return {known: true, items: [], lockedOut: [], rollbacks: [], ...list,
-    settled: new Map(Object.entries(list?.settled ?? {}))}
+    settled: new Map(Object.entries(list.settled ?? {}))}
 }
 
 /**
