@@ -258,18 +258,10 @@ func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error)
 
 // warnReadmitted names the people to whom a copy or a rollback gives access by bringing back a list
 // of public keys, or a ciphertext that is encrypted to someone who is not a recipient. Unlike the
-// server's notes, it knows the history of the list, and covers secrets without a label. It fails if
-// checkRuleRemoval refuses the changes.
+// server's notes, it knows the history of the list, and covers secrets without a label.
 func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []difference) error {
-	var previewed []change
-	for _, d := range changes {
-		previewed = append(previewed, d.change())
-	}
-	if err := c.checkRuleRemoval(ctx, w.ns, previewed); err != nil {
-		return err
-	}
 	if !w.isBatch() { // otherwise warnAboutRecipients sees the changes
-		warnDirectRuleChange(w.ns, previewed)
+		warnDirectRuleChange(w.ns, changesOf(changes))
 	}
 	lists, secrets := restoredAccess(w, changes)
 	if lists == nil && secrets == nil {
