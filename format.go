@@ -188,7 +188,8 @@ func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWri
 		return nil, nil, nil, errNoKeys
 	}
 
-	if first, _, _ := strings.Cut(text, "\n"); strings.HasPrefix(first, codeFence) && !strings.Contains(first, "=") {
+	firstLine, _, _ := strings.Cut(text, "\n")
+	if strings.HasPrefix(firstLine, codeFence) && !strings.Contains(firstLine, "=") {
 		return nil, nil, nil, lineErrorf(1, "remove the Markdown code fence around the file")
 	}
 
@@ -206,10 +207,13 @@ func parseDocumentAsWritten(f fileFormat, b []byte, document int) (values, asWri
 	default:
 		err = fmt.Errorf("cannot parse format %q as a document", f)
 	}
-	if i := strings.Index(text, noBreakSpace); i >= 0 && err != nil && strings.Contains(asProblem(err).detail, ": invalid ") {
+
+	isSyntaxError := err != nil && strings.Contains(asProblem(err).detail, ": invalid ")
+	if i := strings.Index(text, noBreakSpace); i >= 0 && isSyntaxError {
 		err = errBadRequest.quotef("%s; line %d has a non-breaking space, which may be the cause",
 			asProblem(err).detail, lineNumber([]byte(text), int64(i)))
 	}
+
 	if err == nil && values == nil {
 		values, err = flattenDocument(root)
 	}
@@ -322,7 +326,8 @@ var springProfileKeys = []string{"spring.config.activate.on-profile", "spring.pr
 func removeSpringConditions(values map[string]typedValue) (removed []string) {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		id, _, _ := strings.Cut(looseID(key), "[")
-		if id == "spring/profiles" && values[key].jsonKind() != '{' || strings.HasPrefix(id, "spring/config/activate/") {
+		namesProfiles := id == "spring/profiles" && values[key].jsonKind() != '{'
+		if namesProfiles || strings.HasPrefix(id, "spring/config/activate/") {
 			removed = append(removed, key)
 			delete(values, key)
 		}
@@ -333,10 +338,11 @@ func removeSpringConditions(values map[string]typedValue) (removed []string) {
 // selectDocument returns the index of the chosen one of count documents. lookup returns the first
 // line of a document and its value for a dotted name; it may be nil if count is 1.
 func selectDocument(document, count int, lookup func(index int, name string) (line int, value string)) (int, error) {
+	wantsFirst := document == 0 || document == 1
 	switch {
 	case count == 0:
 		return 0, errNoKeys
-	case count == 1 && (document == 0 || document == 1):
+	case count == 1 && wantsFirst:
 		return 0, nil
 	case count == 1:
 		return 0, errBadRequest.errorf("there is no document %d; the file has only one", document)
@@ -392,8 +398,9 @@ func flattenDocument(root docNode) (map[string]typedValue, error) {
 
 // flatten adds n, or its leaves, to values.
 func (n docNode) flatten(key string, values map[string]typedValue) error {
+	hasFields := n.kind == kindObject && len(n.children) > 0
 	switch {
-	case n.kind == kindObject && len(n.children) > 0 && n.hasValidNames(key):
+	case hasFields && n.hasValidNames(key):
 		for _, child := range n.children {
 			if err := child.flatten(key+"/"+child.name, values); err != nil {
 				return err
@@ -436,14 +443,20 @@ func keyAncestors(key string) iter.Seq[string] {
 // deleteEmptyParents adds a delete for each empty ancestor of a key that changes sets, and a note
 // that names them. stored returns the current value of a key, or the zero value.
 func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_ []change, notes []string) {
-	seen, deleted := map[string]bool{}, []string(nil)
+	seen := map[string]bool{}
 	for _, ch := range changes {
 		seen[ch.Key] = true
 	}
+
+	var deleted []string
 	for _, ch := range changes {
+		if ch.Value == nil {
+			continue
+		}
 		for parent := range keyAncestors(ch.Key) {
-			if ch.Value != nil && !seen[parent] && stored(parent).isEmptyParent() {
-				seen[parent], deleted = true, append(deleted, parent)
+			if !seen[parent] && stored(parent).isEmptyParent() {
+				seen[parent] = true
+				deleted = append(deleted, parent)
 				changes = append(changes, change{Key: parent})
 			}
 		}
@@ -473,7 +486,10 @@ func sectionAdvice(name string, keys iter.Seq[string]) string {
 func findParentValue(values map[string]typedValue) (parent, child string) {
 	for key := range values {
 		for ancestor := range keyAncestors(key) {
-			if _, ok := values[ancestor]; ok && (child == "" || key < child) {
+			if _, isValue := values[ancestor]; !isValue {
+				continue
+			}
+			if child == "" || key < child {
 				parent, child = ancestor, key
 			}
 		}

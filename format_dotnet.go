@@ -26,7 +26,8 @@ func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(ke
 
 // isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
 func isDotnetTwin(a, b string) bool {
-	return (hasDotnetLevels(a) || hasDotnetLevels(b)) && dotnetID(a) == dotnetID(b)
+	usesLevels := hasDotnetLevels(a) || hasDotnetLevels(b)
+	return usesLevels && dotnetID(a) == dotnetID(b)
 }
 
 // secretSpellings returns, for each new key with __ that names a stored secret, the key of that
@@ -61,10 +62,17 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 	own := groupKeys(over, m.nestedID)
 	parsed, edited := map[string]*docNode{}, map[string]bool{} // by earlier key
 	for _, key := range slices.Sorted(maps.Keys(over)) {
-		v, id := over[key], m.nestedID(key)
-		if !hasDotnetLevels(key) && !m.isDotnet || byID[m.id(key)] != nil || len(own[id]) > 1 {
+		v := over[key]
+		id := m.nestedID(key)
+		if !hasDotnetLevels(key) && !m.isDotnet {
 			continue
 		}
+		overridesAsSpelled := byID[m.id(key)] != nil
+		isDuplicate := len(own[id]) > 1
+		if overridesAsSpelled || isDuplicate {
+			continue
+		}
+
 		if found := byNestedID[id]; found != nil {
 			switch {
 			case !hasDotnetLevels(key):
@@ -92,15 +100,18 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 				n, _ := reader.valueNode(m.values[holder].typedValue, 1) // rendering reports an error
 				parsed[holder] = &n
 			}
+
 			at := m.locate(parsed[holder], path)
+			exists := at.rest == ""
+			isSettable := exists || at.node.kind == kindObject
 			switch {
-			case at.inArray && m.isDotnet && (at.rest == "" || at.node.kind == kindObject):
+			case at.inArray && m.isDotnet && isSettable:
 				if err := m.setInItem(holder, at, v, warn); err != nil {
 					return err
 				}
 				delete(over, key)
 				edited[holder] = true
-			case !at.inArray && at.rest == "" && hasDotnetLevels(key):
+			case !at.inArray && exists && hasDotnetLevels(key):
 				delete(over, key)
 				over[holder+at.fields] = v // openObjects merges it
 			default:
@@ -155,8 +166,11 @@ func walkDotnet(values map[string]typedValue, visit func(key, name string, n doc
 // as duplicates.
 func withColons(values map[string]typedValue) (written map[string]typedValue, duplicates []string) {
 	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(values)), func(key string) bool {
-		return !hasDotnetLevels(key) || strings.Contains(key, "/") ||
-			slices.Contains(strings.Split(strings.ReplaceAll(nestedKey(key), ":", "/"), "/"), "")
+		if !hasDotnetLevels(key) || strings.Contains(key, "/") {
+			return true
+		}
+		levels := strings.Split(strings.ReplaceAll(nestedKey(key), ":", "/"), "/")
+		return slices.Contains(levels, "")
 	})
 	if len(keys) == 0 {
 		return values, nil
@@ -312,9 +326,13 @@ func (m *merger) setInItem(holder string, at place, v layerValue, warn func(form
 
 // warnReplacedArray warns if v replaces an array, and its items lack fields that .NET would keep.
 func (m *merger) warnReplacedArray(old, v layerValue, warn func(format string, args ...any)) {
-	if !m.isDotnet || old.jsonKind() != '[' || v.jsonKind() != '[' {
+	if !m.isDotnet {
 		return
 	}
+	if old.jsonKind() != '[' || v.jsonKind() != '[' {
+		return
+	}
+
 	reader := jsonReader{stored: true, room: 2 * maxDocumentNodes}
 	before, _ := reader.valueNode(old.typedValue, 1) // rendering reports an error
 	after, _ := reader.valueNode(v.typedValue, 1)

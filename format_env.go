@@ -147,9 +147,12 @@ type diagnostic struct {
 
 // add records a message about a line. Identical messages about consecutive lines are merged.
 func (d *diagnostics) add(line int, text string) {
-	if n := len(*d); n > 0 && (*d)[n-1].text == text && line <= (*d)[n-1].last+1 {
-		(*d)[n-1].last = line
-		return
+	if n := len(*d); n > 0 {
+		previous := &(*d)[n-1]
+		if previous.text == text && line <= previous.last+1 {
+			previous.last = line
+			return
+		}
 	}
 	*d = append(*d, diagnostic{line, line, text})
 }
@@ -224,17 +227,20 @@ func (p *envParser) consumeLine() string {
 // parseLine parses a blank line, a comment or an assignment.
 func (p *envParser) parseLine() {
 	line := strings.Trim(p.peekLine(), spaceChars+"\r")
-	if line == "" || line[0] == '#' || line[0] == ';' || strings.HasPrefix(line, codeFence) {
+	isComment := strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";")
+	if line == "" || isComment || strings.HasPrefix(line, codeFence) {
 		if strings.Contains(line, "\r") {
 			p.errs.add(p.line, msgCarriageReturn)
 		}
 		p.consumeLine()
 		return
 	}
+
 	line, exported := cutExport(line)
 	name, value, hasValue := strings.Cut(line, "=")
 	name = strings.TrimRight(name, spaceChars)
-	if exported && !hasValue && p.seen[name] {
+	isBareExport := exported && !hasValue
+	if isBareExport && p.seen[name] {
 		p.consumeLine() // "export NAME" after an earlier assignment
 		return
 	}
@@ -293,9 +299,14 @@ func isFullWidth(value string) bool {
 func (p *envParser) continuesBase64(name string) bool {
 	const upper = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 	const base64 = upper + "abcdefghijklmnopqrstuvwxyz0123456789+/"
-	if len(p.settings) == 0 || strings.Trim(name, base64) != "" || strings.Trim(name, upper) == "" {
+	if len(p.settings) == 0 {
 		return false
 	}
+	looksLikeBase64 := strings.Trim(name, base64) == "" && strings.Trim(name, upper) != ""
+	if !looksLikeBase64 {
+		return false
+	}
+
 	prev := p.settings[len(p.settings)-1].value
 	return len(prev) >= 60 && strings.Trim(prev, base64) == ""
 }
@@ -303,7 +314,8 @@ func (p *envParser) continuesBase64(name string) bool {
 // cutExport removes a leading "export" keyword.
 func cutExport(line string) (rest string, exported bool) {
 	rest, exported = strings.CutPrefix(line, "export")
-	if !exported || rest == "" || !isSpaceOrTab(rest[0]) {
+	isWholeWord := rest != "" && isSpaceOrTab(rest[0])
+	if !exported || !isWholeWord {
 		return line, false
 	}
 	return strings.TrimLeft(rest, spaceChars), true
@@ -312,10 +324,11 @@ func cutExport(line string) (rest string, exported bool) {
 // nameError explains why a line does not start with a valid name, or returns "" if it does.
 func nameError(name, value string, hasValue bool) string {
 	word, afterColon, hasColon := strings.Cut(name, ":")
+	hasSpaceAfterColon := hasColon && strings.TrimLeft(afterColon, spaceChars) != afterColon
 	switch {
 	case !utf8.ValidString(name):
 		return msgInvalidUTF8
-	case hasColon && isShellVariable(word) && strings.TrimLeft(afterColon, spaceChars) != afterColon:
+	case hasSpaceAfterColon && isShellVariable(word):
 		return "use NAME=VALUE instead of NAME: VALUE"
 	case !hasValue:
 		return "missing =; use NAME=VALUE, and quote multi-line values"
@@ -345,7 +358,11 @@ func nameError(name, value string, hasValue bool) string {
 
 // isShellVariable reports whether name is a valid shell variable name.
 func isShellVariable(name string) bool {
-	return name != "" && (name[0] < '0' || name[0] > '9') && isID(name, len(name)) && !strings.ContainsAny(name, ".-")
+	if name == "" {
+		return false
+	}
+	startsWithDigit := '0' <= name[0] && name[0] <= '9'
+	return !startsWithDigit && isID(name, len(name)) && !strings.ContainsAny(name, ".-")
 }
 
 // describeBadRune describes c if it is not allowed in a name, and otherwise returns "".
@@ -434,7 +451,8 @@ func (p *envParser) atNewStatement() bool {
 	line, exported := cutExport(strings.Trim(p.peekLine(), spaceChars+"\r"))
 	name, _, hasValue := strings.Cut(line, "=")
 	isAssignment := hasValue && name != "" && isShellVariable("_"+strings.TrimRight(name, spaceChars))
-	return exported || line == "" || line[0] == '#' || isAssignment
+	isBlankOrComment := line == "" || line[0] == '#'
+	return exported || isBlankOrComment || isAssignment
 }
 
 // noteUnquoted warns about syntax in an unquoted value that other tools would interpret.
@@ -466,7 +484,13 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 // that suggests -expand, unless it refers to the variable itself, which would be a cycle.
 func (p *envParser) noteUnexpanded(line int, name, text string) {
 	names := referredNames(text)
-	if names == nil || slices.Contains(names, name) || slices.Contains(names, envName(name)) {
+	if names == nil {
+		p.note(line, noteNoExpansion, name)
+		return
+	}
+
+	refersToItself := slices.Contains(names, name) || slices.Contains(names, envName(name))
+	if refersToItself {
 		p.note(line, noteNoExpansion, name)
 	} else {
 		p.hasReference[name] = true
@@ -505,7 +529,9 @@ func (p *envParser) parseQuoted(name string) (value, errMsg string) {
 	var b strings.Builder
 	for !p.atLineEnd() {
 		c := p.text[0]
-		joined = joined || bare && isQuote(c)
+		if bare && isQuote(c) {
+			joined = true
+		}
 		bare = false
 		switch {
 		case isQuote(c):
@@ -564,7 +590,8 @@ func containsAssignment(text string) bool {
 	for line := range strings.SplitSeq(rest, "\n") {
 		line, _ = cutExport(strings.TrimLeft(line, spaceChars))
 		name, value, _ := strings.Cut(line, "=")
-		if isShellVariable(name) && value != "" && value != "=" { // otherwise it may be base64 padding
+		mayBeBase64Padding := value == "" || value == "="
+		if isShellVariable(name) && !mayBeBase64Padding {
 			return true
 		}
 	}
@@ -599,7 +626,8 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 	startLine := p.line
 	text = p.consume(end + 2)[1 : end+1]
 
-	isPath := strings.HasPrefix(text, `\\`) || len(text) > 2 && text[1:3] == `:\` && unicode.IsLetter(rune(text[0]))
+	hasDriveLetter := len(text) > 2 && text[1:3] == `:\` && unicode.IsLetter(rune(text[0]))
+	isPath := strings.HasPrefix(text, `\\`) || hasDriveLetter
 	hasNewlineEscape, expanded := false, false
 	var b strings.Builder
 	for i := 0; i < len(text); i++ {
@@ -621,7 +649,9 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 			hasNewlineEscape = true
 		default:
 			b.WriteString(text[i-1 : i+1])
-			hasNewlineEscape = hasNewlineEscape || c == 'n' || c == 'r'
+			if c == 'n' || c == 'r' {
+				hasNewlineEscape = true
+			}
 		}
 	}
 

@@ -150,21 +150,29 @@ func newNameScope(values map[string]layerValue, allows func(layer int, name stri
 	// As among variables, the last layer wins, and within it the key that is spelled like the name.
 	ranks := map[string]int{}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		v, names := values[key], []string{key, envName(key)}
+		v := values[key]
+		names := []string{key, envName(key)}
 		if dotnetID(v.key) == dotnetID(key) { // the merge may have respelled it
 			names = append(names, v.key, envName(v.key))
 		}
 		for i, name := range append(names, dotnetKey(key)) {
+			isDotnetName := i == len(names)
 			rank := 2*v.layer + 2
 			if name == key {
 				rank++
-			} else if i == len(names) || isProtectedVariable(name) || !allows(v.layer, name) {
+			} else if isDotnetName || isProtectedVariable(name) || !allows(v.layer, name) {
 				rank = 1 // it would not override that variable
 			}
+
 			if rank > ranks[name] {
-				s.keys[name], ranks[name] = key, rank
-			} else if other := values[s.keys[name]]; rank == ranks[name] && (other.key != v.key || other.Value != v.Value) {
-				s.keys[name] = ""
+				s.keys[name] = key
+				ranks[name] = rank
+			} else if rank == ranks[name] {
+				other := values[s.keys[name]]
+				isAmbiguous := other.key != v.key || other.Value != v.Value
+				if isAmbiguous {
+					s.keys[name] = ""
+				}
 			}
 		}
 	}
@@ -209,8 +217,11 @@ const overriddenMark = "\x00"
 // isOwnName reports whether a name in the value of a key refers to that same setting.
 func (x *expander) isOwnName(key, name string) bool {
 	other, exists := x.values[x.keys[name]]
+	if !exists {
+		return false
+	}
 	winner, _, _ := strings.Cut(key, overriddenMark)
-	return exists && (other.hasOriginOf(x.values[key]) || other.hasOriginOf(x.values[winner]))
+	return other.hasOriginOf(x.values[key]) || other.hasOriginOf(x.values[winner])
 }
 
 // find returns the key that a name in the value of key refers to, or "" if that is ambiguous. It adds
@@ -284,7 +295,9 @@ func (e *valueExpansion) run() (err error) {
 	if e.size > 0 && len(e.result.Value) > e.maxValue {
 		return e.tooLarge()
 	}
-	if e.stored.isSecret && !e.hasSource && e.result.Value != e.stored.Value {
+
+	changesSecret := e.stored.isSecret && e.result.Value != e.stored.Value
+	if changesSecret && !e.hasSource {
 		e.note(noteSecretChanged)
 	}
 	return nil
@@ -398,7 +411,8 @@ func (x *expander) noteUnexpanded(v layerValue) {
 // isHyphenatedName reports whether a reference with a default, read whole, is the name of a setting.
 func (s nameScope) isHyphenatedName(ref valueRef) bool {
 	name, _, _ := strings.Cut(ref.inner[:min(len(ref.inner), maxKeyBytes)], ":") // as in ${db-host:-x}
-	return ref.hasDefault && !ref.rejectsEmpty && s.has(envName(name))
+	hasBareHyphen := ref.hasDefault && !ref.rejectsEmpty
+	return hasBareHyphen && s.has(envName(name))
 }
 
 // These match the parts of a URL that follow its scheme (RFC 3986).
@@ -425,5 +439,6 @@ func breaksURL(ref valueRef, source layerValue) bool {
 	if userinfoStart.MatchString(before) {
 		return !validUserinfo.MatchString(source.text()) && userinfoEnd.MatchString(after)
 	}
-	return source.isSecret && parameterStart.MatchString(before) && !validParameter.MatchString(source.text())
+	isSecretParameter := source.isSecret && parameterStart.MatchString(before)
+	return isSecretParameter && !validParameter.MatchString(source.text())
 }

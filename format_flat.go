@@ -31,7 +31,8 @@ type importFile struct {
 // parseImportFile detects the format of b and parses it for namespace ns.
 func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	text, first := sniffFormat(normalizeText(b))
-	if (first == '{' || first == '[') && hasTooManyItems(text) {
+	isJSON := first == '{' || first == '['
+	if isJSON && hasTooManyItems(text) {
 		return f, errTooManyValues
 	}
 	switch first {

@@ -72,8 +72,9 @@ type parsedFile struct {
 // parseFile parses a file in any format. document is as for parseDocument. The error is a problem.
 func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err error) {
 	f = parsedFile{format: format, values: map[string]typedValue{}, literal: format == formatTyped}
+	holdsOneDocument := format == formatEnv || format == formatTyped
 	switch {
-	case document > 1 && (format == formatEnv || format == formatTyped):
+	case document > 1 && holdsOneDocument:
 		return f, errBadRequest.errorf("there is no document %d; this format holds only one", document)
 	case format == formatEnv:
 		var settings []setting
@@ -136,7 +137,8 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 	if f.format == formatEnv {
 		variables = newKeySet(maps.Keys(stored))
 	}
-	keys, names := map[string]string{}, slices.Sorted(maps.Keys(f.values))
+	keys = map[string]string{}
+	names := slices.Sorted(maps.Keys(f.values))
 	listed := map[string]typedValue{}
 	for _, name := range names {
 		keys[name] = name
@@ -151,11 +153,13 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 		return keys, nil, nil
 	}
 
-	staying, relativeOf := maps.Clone(stored), f.relatives()
+	staying := maps.Clone(stored)
+	relativeOf := f.relatives()
 	maps.DeleteFunc(staying, func(key string, old typedValue) bool {
 		_, isDeleted := slices.BinarySearch(f.deletes, key)
 		_, isListed := listed[key]
-		return isDeleted || relativeOf(key) != "" || prune && !isListed && !isEncrypted(old.Value)
+		isPruned := prune && !isListed && !isEncrypted(old.Value)
+		return isDeleted || relativeOf(key) != "" || isPruned
 	})
 	spellings, err := respell(staying, listed, (&merger{isDotnet: f.ignoreCase}).id)
 	if err != nil {
@@ -166,7 +170,8 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 	var respelled []string
 	for _, name := range names {
 		if key, ok := spellings[keys[name]]; ok {
-			keys[name], respelled = key, append(respelled, name+" as "+key)
+			keys[name] = key
+			respelled = append(respelled, name+" as "+key)
 		}
 	}
 	if respelled != nil {
@@ -185,6 +190,8 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 	out.values = map[string]typedValue{}
 	out.asWritten = map[string]typedValue{}
 	out.notes = slices.Concat(f.notes, out.notes)
+
+	isUntyped := f.format == formatEnv || f.format == formatProperties
 	nameOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
 		key, v := out.keys[name], f.values[name]
@@ -194,15 +201,20 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 		if f.format == formatProperties && key != name { // it has no types, and the key came from a file that had
 			v.Type = ""
 		}
-		if isUntyped := f.format == formatEnv || f.format == formatProperties; isUntyped && v == (typedValue{}) && stored[key].isNull() { // as it was exported
+		isEmpty := v == typedValue{}
+		if isUntyped && isEmpty && stored[key].isNull() { // as it was exported
 			v = stored[key]
 		}
-		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
+
+		other, isRepeated := nameOf[key]
+		if isRepeated && out.values[key].Value != v.Value {
 			return out, errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
 				truncate(other, 100), truncate(name, 100), truncate(key, 100))
-		} else if ok {
+		}
+		if isRepeated {
 			continue
 		}
+
 		old := stored[key]
 		if v.Type == "" {
 			var note string
@@ -215,7 +227,8 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 				out.notes = append(out.notes, note)
 			}
 		}
-		nameOf[key], out.values[key] = name, v
+		nameOf[key] = name
+		out.values[key] = v
 	}
 	return out, nil
 }
@@ -226,10 +239,15 @@ func inheritType(key string, old typedValue, value string) (typ, note string) {
 	if isEncrypted(old.Value) && !isEncrypted(value) {
 		old.Type = readLabel(old.Value).typ
 	}
-	switch {
-	case old.Type == "" || isEncrypted(value) && value != old.Value:
+
+	isNewSecret := isEncrypted(value) && value != old.Value
+	if old.Type == "" || isNewSecret {
 		return "string", ""
-	case old.Type == "datetime" && isTOMLDatetime(old.Value) && !isTOMLDatetime(value):
+	}
+
+	wasDatetime := old.Type == "datetime" && isTOMLDatetime(old.Value)
+	switch {
+	case wasDatetime && !isTOMLDatetime(value):
 		// Any value is valid for this type, because users could choose its name before it had a meaning.
 		return old.Type, truncate(key, 100) + " is no longer a TOML date or time, so it is exported as a string"
 	case checkType(value, old.Type) == nil:
@@ -309,7 +327,9 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 	// A client that parsed the file has selected the secrets to replace by encrypting them.
 	isTyped := f.format == formatTyped
 	list, hasList := f.values[recipientsKey]
-	if old, ok := stored[recipientsKey]; isTyped && hasList && ok && old.Value != list.Value {
+	old, hasStoredList := stored[recipientsKey]
+	changesRecipients := hasList && hasStoredList && old.Value != list.Value
+	if isTyped && changesRecipients {
 		return nil, notes, errConflict.errorf("%s differs from the stored list, which an import never changes; "+
 			"encrypt for the stored recipients and try again", recipientsKey)
 	}
@@ -343,7 +363,8 @@ func (f parsedFile) planVerbatim(stored map[string]typedValue, prune bool) (chan
 		_, isImported := f.values[key]
 		_, isDeleted := slices.BinarySearch(f.deletes, key)
 		isSettable := !isEnv || variables.names.keys[envName(key)] == key
-		if !isImported && (isDeleted || prune && isSettable) {
+		mayPrune := prune && isSettable
+		if !isImported && (isDeleted || mayPrune) {
 			changes = append(changes, change{Key: key})
 		}
 	}
@@ -462,10 +483,16 @@ func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedVa
 	var ambiguous, hidden []string
 	_, _, names := exportNaming.names(slices.Values(keys))
 	for _, name := range slices.Sorted(maps.Keys(names.collisions)) {
-		switch pair := names.collisions[name]; {
-		case !slices.ContainsFunc([]string{name, pair[0], pair[1]}, inFile):
-		case names.keys[name] != name && (stored[pair[0]] == typedValue{} || stored[pair[1]] == typedValue{}): // see clashNotes
-		case names.keys[name] != name:
+		pair := names.collisions[name]
+		if !slices.ContainsFunc([]string{name, pair[0], pair[1]}, inFile) {
+			continue
+		}
+
+		isAmbiguous := names.keys[name] != name
+		hasNewKey := stored[pair[0]] == typedValue{} || stored[pair[1]] == typedValue{}
+		switch {
+		case isAmbiguous && hasNewKey: // see clashNotes
+		case isAmbiguous:
 			ambiguous = append(ambiguous, fmt.Sprintf("%s and %s (%s)", describe(pair[0]), describe(pair[1]), name))
 		default:
 			for _, key := range withoutStrings(pair[:], []string{name}) {

@@ -285,10 +285,11 @@ func (r *jsonReader) read(d *jsontext.Decoder, maxDepth int) (n docNode, err err
 
 func (r *jsonReader) scalar(raw jsontext.Value) docNode {
 	n := docNode{kind: nodeKind(inferType(raw.Kind())), text: jsonValueText(raw)}
+	hasDatetimeMark := r.stored && bytes.HasPrefix(raw, []byte(datetimePrefix))
 	switch {
 	case raw.Kind() == 'n':
 		n.kind = kindNull
-	case r.stored && bytes.HasPrefix(raw, []byte(datetimePrefix)) && isTOMLDatetime(n.text):
+	case hasDatetimeMark && isTOMLDatetime(n.text):
 		n.kind = kindDatetime
 	}
 	return n

@@ -146,13 +146,15 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	findSection := m.sectionFinder()
 	changed := slices.Collect(maps.Keys(replacedBy))
 	for _, key := range slices.Sorted(maps.Keys(over)) {
-		v, target := over[key], cmp.Or(spellings[key], key)
+		v := over[key]
+		target := cmp.Or(spellings[key], key)
 		if old, ok := before[target]; ok {
 			if lost := v.takeType(old.typedValue); lost != "" {
 				warn(msgStaysString, v.key, lost)
 			}
 			m.warnReplacedArray(old, v, warn)
-			v.order, changed = old.order, append(changed, target)
+			v.order = old.order
+			changed = append(changed, target)
 			delete(replacedBy, target)
 		} else if rival, advice := findRival(key); rival != "" {
 			warn("%s does not override %s, so both stay; %s", v.key, before[rival].key, advice)
@@ -168,10 +170,14 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 		old := before[key]
 		override := over[key].key // -allow has accepted it, and with __ it has another variable name
 		isNamed := hasDotnetLevels(override) && m.nestedID(override) == m.nestedID(key)
-		if !allows(key) && !(old.isField && allows(old.key)) && !isNamed {
+		isAllowed := allows(key)
+		if !isAllowed && old.isField {
+			isAllowed = allows(old.key) // the object that holds the field
+		}
+		if !isAllowed && !isNamed {
 			return fmt.Errorf("%s would replace %s, which -allow does not list; delete the key that overrides it", ns, old.key)
 		}
-		if by := replacedBy[key]; by != "" && !old.isNull() && !old.isEmptyObject() {
+		if by := replacedBy[key]; by != "" && !old.isEmptyParent() {
 			lost[over[by].key] = append(lost[over[by].key], old.key)
 		}
 	}
@@ -263,23 +269,36 @@ var (
 // merge them with, and reports whether it did. An object that was set as one value, and so could
 // have been keys, is not merged with another such value.
 func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) {
-	parents, rivals := m.parentIDs(other), groupKeys(other, m.id)
+	parents := m.parentIDs(other)
+	rivals := groupKeys(other, m.id)
 	ownParents, otherParents := m.parentKeys(values), m.parentKeys(other)
 	for key, v := range maps.Clone(values) {
 		id := m.id(key)
-		if v.Type == "string" && otherParents[id] != "" && v.layer > other[otherParents[id]].layer {
+		otherChild := otherParents[id]
+		overridesSection := otherChild != "" && v.layer > other[otherChild].layer
+		if v.Type == "string" && overridesSection {
 			v.takeType(typedValue{"{}", "json"})
 		}
+
 		overlaps := parents[id] || rivals[id] != nil
-		if !overlaps || v.jsonKind() != '{' || ownParents[id] != "" || len(key) > maxKeyBytes {
+		if !overlaps || v.jsonKind() != '{' {
 			continue
 		}
+		isAlsoParent := ownParents[id] != ""
+		if isAlsoParent || len(key) > maxKeyBytes {
+			continue
+		}
+
 		reader := jsonReader{stored: true, room: maxDocumentNodes}
 		n, err := reader.valueNode(v.typedValue, 1)
-		if err != nil || len(n.children) == 0 || !parents[id] && !v.isField && n.hasValidNames(key) {
+		hasFields := err == nil && len(n.children) > 0
+		mustMerge := parents[id] || v.isField
+		staysWhole := hasFields && !mustMerge && n.hasValidNames(key)
+		if !hasFields || staysWhole {
 			values[key] = v
 			continue
 		}
+
 		delete(values, key)
 		for i, child := range n.children {
 			field := v
@@ -383,15 +402,19 @@ func (m *merger) removeLists(over map[string]layerValue) map[string]string {
 func (v *layerValue) takeType(old typedValue) (lost string) {
 	old.Type = old.plainType()
 	hasType := typeRequirements[old.Type] != "" || old.Type == "datetime"
-	if v.Type != "string" || v.isSecret || !hasType || old.isNull() {
+	isPlainString := v.Type == "string" && !v.isSecret
+	if !isPlainString || !hasType || old.isNull() {
 		return ""
 	}
-	text, fits := jsontext.Value(v.Value), false
+
+	fits := false
 	switch old.Type {
 	case "bool":
 		fits = v.Value == "true" || v.Value == "false"
 	case "json":
-		fits = (text.Kind() == '[' || text.Kind() == '{') && text.IsValid()
+		text := jsontext.Value(v.Value)
+		isContainer := text.Kind() == '[' || text.Kind() == '{'
+		fits = isContainer && text.IsValid()
 	case "number":
 		number, _ := strconv.ParseFloat(v.Value, 64)
 		printed, err := json.Marshal(number)

@@ -81,8 +81,10 @@ func splitProperties(text string) (documents [][]setting, err error) {
 			if trimmed[0] == '#' || trimmed[0] == '!' {
 				comment = trimmed[0]
 				// As in Spring Boot, a separator within a block of comments is just a comment.
-				if comment != previous && settings != nil && propertySeparator.MatchString(line) {
-					documents, settings = append(documents, settings), nil
+				mayEndDocument := comment != previous && settings != nil
+				if mayEndDocument && propertySeparator.MatchString(line) {
+					documents = append(documents, settings)
+					settings = nil
 				}
 				continue
 			}
@@ -100,7 +102,8 @@ func splitProperties(text string) (documents [][]setting, err error) {
 		if err != nil {
 			return nil, err
 		}
-		settings, logical = append(settings, s), logical[:0]
+		settings = append(settings, s)
+		logical = logical[:0]
 	}
 	if settings != nil {
 		documents = append(documents, settings)
@@ -118,7 +121,7 @@ func parseProperty(text string, line int) (s setting, err error) {
 		end++
 	}
 	value := strings.TrimLeft(text[end:], propertySpace)
-	if value != "" && (value[0] == '=' || value[0] == ':') {
+	if strings.HasPrefix(value, "=") || strings.HasPrefix(value, ":") {
 		value = strings.TrimLeft(value[1:], propertySpace)
 	}
 	s.line = line
@@ -205,10 +208,14 @@ func (n docNode) walkProperties(path []string, yield func(path []string, text st
 			return false
 		}
 	}
+	if n.kind == kindObject || len(n.children) > 0 {
+		return true
+	}
+
 	if n.kind == kindNull {
 		n.text = ""
 	}
-	return n.kind == kindObject || len(n.children) > 0 || yield(path, n.text)
+	return yield(path, n.text)
 }
 
 // writeProperties writes a line for each property.
@@ -238,10 +245,12 @@ func (w *docWriter) writeProperties(root docNode) {
 func escapeProperty(s string, isKey bool) string {
 	var b []byte
 	for i, r := range s {
+		isLeadingSpace := r == ' ' && i == 0
+		isKeySyntax := isKey && strings.ContainsRune(" =:#!", r)
 		switch j := strings.IndexRune("\\\t\n\r\f", r); {
 		case j >= 0:
 			b = append(b, '\\', `\tnrf`[j])
-		case r == ' ' && i == 0, isKey && strings.ContainsRune(" =:#!", r):
+		case isLeadingSpace || isKeySyntax:
 			b = append(b, '\\', byte(r))
 		case r < ' ' || r > '~':
 			for _, unit := range utf16.AppendRune(nil, r) {

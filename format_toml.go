@@ -132,7 +132,8 @@ func (r *tomlReader) add(parent *tomlEntry, name string, origin tomlOrigin) (*to
 // define follows the dotted key of expression from table, and returns the entry that it defines.
 func (r *tomlReader) define(table *tomlEntry, expression *unstable.Node, origin tomlOrigin) (e *tomlEntry, err error) {
 	for parts := expression.Key(); parts.Next(); table = e {
-		name, offset := string(parts.Node().Data), int(parts.Node().Raw.Offset)
+		name := string(parts.Node().Data)
+		offset := int(parts.Node().Raw.Offset)
 		r.line += bytes.Count(r.parser.Data()[r.offset:offset], []byte("\n"))
 		r.offset = offset
 
@@ -142,6 +143,8 @@ func (r *tomlReader) define(table *tomlEntry, expression *unstable.Node, origin 
 		} else if !parts.IsLast() {
 			want = tomlImplied
 		}
+		mayRepeat := want == tomlDotted || want == tomlTableArray
+
 		e = r.byName[tomlName{table, name}]
 		switch {
 		case e == nil:
@@ -152,8 +155,9 @@ func (r *tomlReader) define(table *tomlEntry, expression *unstable.Node, origin 
 			e = e.children[len(e.children)-1]
 		case want == tomlImplied && e.origin != tomlValue:
 		case e.origin == tomlImplied && want == tomlHeader:
-			e.origin, e.line = want, r.line
-		case e.origin == want && (want == tomlDotted || want == tomlTableArray):
+			e.origin = want
+			e.line = r.line
+		case e.origin == want && mayRepeat:
 		default:
 			return nil, duplicateKeyError(r.line, name, e.line)
 		}
@@ -253,8 +257,11 @@ func isTOMLDatetime(s string) bool {
 
 // isTOMLSection reports whether n is written under [headers] instead of after an equals sign.
 func isTOMLSection(n docNode) bool {
+	if n.kind == kindObject {
+		return true
+	}
 	isNotTable := func(item docNode) bool { return item.kind != kindObject }
-	return n.kind == kindObject || len(n.children) > 0 && !slices.ContainsFunc(n.children, isNotTable)
+	return len(n.children) > 0 && !slices.ContainsFunc(n.children, isNotTable)
 }
 
 // writeTOMLTable writes the values of the table at path, and then its subtables. The library's

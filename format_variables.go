@@ -153,18 +153,22 @@ var exportNaming = naming{roundTrip: true, exported: true}
 // index holds the collisions.
 func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []string, index *envNameIndex) {
 	sorted := slices.Sorted(keys) // for stable messages
-	byName, index = map[string]string{}, newKeySet(slices.Values(sorted)).names
+	byName = map[string]string{}
+	index = newKeySet(slices.Values(sorted)).names
 	for _, key := range sorted {
 		name := envName(key)
 		if n.exported && isShellVariable(key) {
 			name = key
 		}
+
 		_, collides := index.collisions[name]
+		ownsName := !collides && index.keys[name] == key
+		isRenamed := key != name
 		switch other, taken := byName[name]; {
 		case n.exported && taken:
 			index.collisions[name] = [2]string{other, key}
-		case !n.exported && (collides || index.keys[name] != key):
-		case !n.roundTrip && key != name && isProtectedVariable(name):
+		case !n.exported && !ownsName:
+		case !n.roundTrip && isRenamed && isProtectedVariable(name):
 			notes = append(notes, fmt.Sprintf("key %s does not override %s; to override it, rename the key to %[2]s", key, name))
 		default:
 			byName[name] = key
@@ -370,16 +374,22 @@ const phpdotenv = "phpdotenv"
 var dotenvParsers = []dotenvParser{
 	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
 	{"dotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r") || quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
+		hasMisreadEscape := quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
+		return hasMisreadEscape || strings.Contains(value, "\r")
 	}},
 	{"godotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
+		endsWithEscape := quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
+		return endsWithEscape || strings.Contains(value, "\r\n")
 	}},
 	{phpdotenv, misreadByPHP},
 	{"python-dotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
-			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) ||
-			quoted[0] == '\'' && strings.Contains(value, `\\`)
+		if strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) {
+			return true
+		}
+		if quoted[0] == '"' {
+			return strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)
+		}
+		return quoted[0] == '\'' && strings.Contains(value, `\\`)
 	}},
 	{"viper", misreadByViper},
 }
@@ -390,15 +400,19 @@ var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
 // misreadByPHP models how phpdotenv joins lines before it parses them: from any line with =" and no
 // second double quote, up to a line with a closing one.
 func misreadByPHP(value, quoted string) bool {
-	if strings.Contains(value, "\r") || quoted[0] == '"' && strings.Contains(value, "`") {
+	hasEscapedBacktick := quoted[0] == '"' && strings.Contains(value, "`")
+	if hasEscapedBacktick || strings.Contains(value, "\r") {
 		return true
 	}
+
 	lines := strings.Split("="+strings.ReplaceAll(quoted, `\\`, ""), "\n")
 	quotes := func(line string) int { return strings.Count(line, `"`) - strings.Count(line, `\"`) }
 	opens := func(line string) bool { return strings.Contains(line, `="`) && quotes(line) < 2 }
 	last := lines[len(lines)-1]
-	staysOpen := opens(last) || last == `"` && strings.HasSuffix(value, `\`)
-	return staysOpen || len(lines) > 1 && quoted[0] == '\''
+	missesClosingQuote := last == `"` && strings.HasSuffix(value, `\`)
+	staysOpen := opens(last) || missesClosingQuote
+	hasSingleQuotedNewline := len(lines) > 1 && quoted[0] == '\''
+	return staysOpen || hasSingleQuotedNewline
 }
 
 // misreadByViper models how viper finds the closing quote: first in the trimmed first line, and
@@ -412,11 +426,16 @@ func misreadByViper(value, quoted string) bool {
 	if quoted == value { // unquoted
 		return false
 	}
+
 	firstLine, _, multiline := strings.Cut(quoted, "\n")
 	line := strings.TrimSpace(firstLine)
 	end := strings.LastIndex(strings.TrimSpace(line[1:]), quoted[:1])
 	closed := end >= 0 && line[end] != '\\'
-	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
+	if !multiline {
+		return !closed
+	}
+	losesWhitespace := line != firstLine
+	return closed || losesWhitespace || strings.HasSuffix(value, `\`)
 }
 
 // referencePattern matches what dotenv-expand and similar libraries expand, even inside single
@@ -433,7 +452,8 @@ func checkLimitedValues(variables map[string]string, isLimited func(name string)
 	}
 	// A library that misses the end of one value takes the quoted text of a later one for settings.
 	losesTrack := namesWhere(variables, func(v string) bool {
-		return (envQuote(v) != "'"+v+"'" || strings.Contains(v, "\n")) && isMisread(v)
+		isSingleQuotedLine := envQuote(v) == "'"+v+"'" && !strings.Contains(v, "\n")
+		return !isSingleQuotedLine && isMisread(v)
 	}) != ""
 	limited := maps.Clone(variables)
 	maps.DeleteFunc(limited, func(name, _ string) bool { return !isLimited(name) })

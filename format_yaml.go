@@ -72,7 +72,10 @@ const adviceStoreWhole = `; store a Rails file whole, with "confman set NAMESPAC
 func checkYAMLLimits(text string) error {
 	indicators := countBytes(text, ",:?[{#")
 	for i := 1; i < len(text); i++ {
-		if text[i-1] == '-' && (text[i] <= ' ' || text[i] >= utf8.RuneSelf) { // some line breaks are not ASCII
+		if text[i-1] != '-' {
+			continue
+		}
+		if text[i] <= ' ' || text[i] >= utf8.RuneSelf { // some line breaks are not ASCII
 			indicators++
 		}
 	}
@@ -111,14 +114,17 @@ func yamlSyntaxError(err error, text string) error {
 		return lineErrorf(lineAt(strings.Index(text, "*"+m[1])),
 			"invalid YAML: an alias refers to an unknown anchor; quote a value that starts with *")
 	}
+
 	tab := yamlTabIndent.FindStringIndex(text)
+	causedByTab := func(offset int) bool { return lineAt(offset) == line || strings.Contains(cause, "tab character") }
 	switch {
 	case strings.Contains(cause, "exceeded max depth"):
 		return depthError(line)
 	case strings.Contains(cause, "control characters"):
 		line = lineAt(strings.IndexFunc(text, func(r rune) bool { return needsEscape(r) && !unicode.IsSpace(r) }))
-	case tab != nil && (lineAt(tab[0]) == line || strings.Contains(cause, "tab character")):
-		line, cause = max(line, lineAt(tab[0])), "a tab is used for indentation; use spaces"
+	case tab != nil && causedByTab(tab[0]):
+		line = max(line, lineAt(tab[0]))
+		cause = "a tab is used for indentation; use spaces"
 	case strings.Contains(cause, "cannot start any token"):
 		cause += "; quote a value that starts with @, % or `, and indent with spaces instead of tabs"
 	}
@@ -248,7 +254,8 @@ func (r *yamlReader) mapping(y *yaml.Node, depth int) (docNode, error) {
 		if err != nil {
 			return n, err
 		}
-		if value.Kind == yaml.ScalarNode && value.Style == 0 && yamlOldBool.MatchString(value.Value) {
+		isPlainScalar := value.Kind == yaml.ScalarNode && value.Style == 0
+		if isPlainScalar && yamlOldBool.MatchString(value.Value) {
 			r.note(value, "yes, no, on and off are stored as strings; write true or false for a boolean")
 		}
 		child.name = name
@@ -331,7 +338,8 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 			return docNode{kind: kindString, text: y.Value}, nil
 		}
 		if text := yamlNumber(y.Value); text != "" {
-			if tag == "!!float" && y.Style&yaml.TaggedStyle != 0 && !strings.ContainsAny(text, ".eE") {
+			isTaggedFloat := tag == "!!float" && y.Style&yaml.TaggedStyle != 0
+			if isTaggedFloat && !strings.ContainsAny(text, ".eE") {
 				text += ".0"
 			}
 			if text == y.Value && yamlFloat(text) != text {
