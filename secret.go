@@ -453,7 +453,11 @@ type label struct {
 
 // isExactly reports whether the secret belongs to ns, and has these recipients and no others.
 func (l label) isExactly(ns string, publicKeys []string) bool {
-	return l.ns == ns && l.stanzas == len(l.recipients) && len(l.outside(publicKeys)) == 0 && len(l.missing(publicKeys)) == 0
+	listsEveryStanza := l.stanzas == len(l.recipients)
+	if l.ns != ns || !listsEveryStanza {
+		return false
+	}
+	return len(l.outside(publicKeys)) == 0 && len(l.missing(publicKeys)) == 0
 }
 
 // reencrypted returns the label for the same value in ns. kept holds those of its present recipients
@@ -474,7 +478,10 @@ func (l label) claimsSameValue(other label) bool {
 // excludesAny reports whether one of the public keys is not a recipient. Without a label, only their
 // number can show that.
 func (l label) excludesAny(publicKeys []string) bool {
-	return l.stanzas < len(publicKeys) || l.exists() && len(l.missing(publicKeys)) > 0
+	if l.stanzas < len(publicKeys) {
+		return true
+	}
+	return l.exists() && len(l.missing(publicKeys)) > 0
 }
 
 func (l label) exists() bool { return l.ns != "" }
@@ -498,7 +505,8 @@ func (l label) missing(publicKeys []string) []string {
 // mayInclude reports whether any of the public keys might be a recipient. Only a label that
 // accounts for every stanza rules them out.
 func (l label) mayInclude(publicKeys []string) bool {
-	return !l.exists() || len(l.recipients) != l.stanzas || slices.ContainsFunc(publicKeys, l.has)
+	listsEveryStanza := l.exists() && len(l.recipients) == l.stanzas
+	return !listsEveryStanza || slices.ContainsFunc(publicKeys, l.has)
 }
 
 // outside returns the recipients that are not among the public keys.
@@ -567,10 +575,13 @@ func (r *labelReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	for _, s := range stanzas {
 		hasFingerprints := len(s.Body)%fingerprintSize == 0 && len(s.Body) <= maxLabelRecipients*fingerprintSize
 		isLabel := s.Type == labelStanza && len(s.Args) >= 2 && hasFingerprints
-		if !isLabel || l.exists() || !validNamespace(s.Args[0]) || !typeNamePattern.MatchString(s.Args[1]) {
+		isFirstLabel := isLabel && !l.exists()
+		isUsable := isFirstLabel && validNamespace(s.Args[0]) && typeNamePattern.MatchString(s.Args[1])
+		if !isUsable {
 			l.stanzas++
 			continue
 		}
+
 		l.ns, l.typ = s.Args[0], s.Args[1]
 		for _, arg := range s.Args[2:] {
 			if at, ok := strings.CutPrefix(arg, "set="); ok {

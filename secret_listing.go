@@ -61,7 +61,10 @@ func (s *server) listSecrets(c *request) error {
 		list := secretsPage{page: p, s: s, v: v, ownerOf: c.keyOwners(v), deadline: time.Now().Add(budget)}
 		fromNS, _, _ := strings.Cut(p.from, "/")
 		for n := range v.namespaces("", fromNS) {
-			if selected.match(n.Path) && c.caller.can(reader, n.Path) && !list.addNamespace(n.Path) {
+			if !selected.match(n.Path) || !c.caller.can(reader, n.Path) {
+				continue
+			}
+			if hasRoom := list.addNamespace(n.Path); !hasRoom {
 				return
 			}
 		}
@@ -147,9 +150,11 @@ const maxNameEvents = 10_000
 // keyOwners returns a function that identifies public keys while v is open. A caller who may not read
 // confman.names learns only about the keys of rules.
 func (c *request) keyOwners(v *view) ownerLookup {
-	d, mayRead := c.s.directory(v), c.caller.can(reader, namesNamespace)
+	d := c.s.directory(v)
+	mayRead := c.caller.can(reader, namesNamespace)
 	former := sync.OnceValue(func() map[keyFingerprint]keyOwner {
-		owners, count := map[keyFingerprint]keyOwner{}, 0
+		owners := map[keyFingerprint]keyOwner{}
+		count := 0
 		for record := range v.eventsBackward(namesNamespace, revisionEnd(v.appliedState().Revision)) {
 			e := record.event()
 			keys := publicKeysIn(e.OldValue)
@@ -166,10 +171,13 @@ func (c *request) keyOwners(v *view) ownerLookup {
 		return owners
 	})
 	return func(f keyFingerprint, orFormer bool) keyOwner {
-		switch owner := d.owners[f]; {
-		case !mayRead && !d.inRules[f]:
+		owner := d.owners[f]
+		if !mayRead && !d.inRules[f] {
 			return keyOwner{isNamed: owner.isNamed}
-		case owner.isNamed || !orFormer || !mayRead || v.namespace(namesNamespace) == nil:
+		}
+
+		searchesHistory := !owner.isNamed && orFormer && mayRead
+		if !searchesHistory || v.namespace(namesNamespace) == nil {
 			return owner
 		}
 		return former()[f]
@@ -425,9 +433,12 @@ func (v *view) findExposure(ns string, r *record, l label, known secretExposure)
 	for e := range v.walkKeyBackward(ns, r.name(), revisionEnd(r.rev-1), nil) {
 		ev := e.event()
 		at, _ := time.Parse(time.RFC3339, ev.Timestamp)
-		if count == maxEvents || size > maxBytes || at.Before(l.setAt.Add(-maxSkew)) {
+		reachedLimit := count == maxEvents || size > maxBytes
+		predatesValue := at.Before(l.setAt.Add(-maxSkew))
+		if reachedLimit || predatesValue {
 			break
 		}
+
 		count++
 		size += len(e.json)
 		wasPlaintext = wasPlaintext || change{Value: ev.NewValue}.isPlaintext()
@@ -465,7 +476,11 @@ func (c *exposureCache) wasExposed(v *view, ns string, r *record, l label, wante
 		x = v.findExposure(ns, r, l, x)
 		c.exposures.Store(string(r.key), x)
 	}
-	return x.isMarked || x.others != nil && len(label{recipients: x.others}.outside(wanted)) > 0
+
+	if x.isMarked {
+		return true
+	}
+	return x.others != nil && len(label{recipients: x.others}.outside(wanted)) > 0
 }
 
 // noteClearedRotations warns if a write ends the finding that a secret must be rotated. A node cannot
@@ -482,14 +497,16 @@ func (s *server) noteClearedRotations(p *pendingWrite) error {
 		deadline := time.Now().Add(time.Until(p.deadline) / 4) // from then on, it assumes a mark
 		for _, ch := range p.cmd.Changes {
 			r := v.record(bucketEntries, entryKey(ns, ch.Key))
-			if !ch.isSecret() || r == nil || !r.isSecret() {
+			replacesSecret := ch.isSecret() && r != nil && r.isSecret()
+			if !replacesSecret {
 				continue
 			}
 			old, next := readLabel(r.entry().Value), readLabel(*ch.Value)
 			if next.claimsSameValue(old) || intended.mustRotate(next) {
 				continue
 			}
-			if intended.mustRotate(old) || time.Now().After(deadline) || s.exposures.wasExposed(v, ns, r, old, intended.wanted) {
+			countsAsMarked := intended.mustRotate(old) || time.Now().After(deadline)
+			if countsAsMarked || s.exposures.wasExposed(v, ns, r, old, intended.wanted) {
 				cleared = append(cleared, ch.Key)
 			}
 		}

@@ -57,15 +57,20 @@ const maxPreviewScan = 16 << 10
 
 func isPasswordField(words, value string) bool {
 	isRandomKey := matchesList("keyName", words) && !matchesList("lookupKeyName", words) && matchesList("randomValue", value)
-	if !isRandomKey && !matchesList("passwordName", words) || matchesList("descriptiveName", words) {
+	isCandidate := isRandomKey || matchesList("passwordName", words)
+	if !isCandidate || matchesList("descriptiveName", words) {
 		return false
 	}
+
 	harmless := []string{"switchValue", "placeholder", "quantity", "otherValue"}
 	return !slices.ContainsFunc(harmless, func(list string) bool { return matchesList(list, value) })
 }
 
 func isSuspectField(words, value string) bool {
-	if !matchesList("suspectName", words) || matchesList("switchValue", value) || matchesList("placeholder", value) {
+	if !matchesList("suspectName", words) {
+		return false
+	}
+	if matchesList("switchValue", value) || matchesList("placeholder", value) {
 		return false
 	}
 	return !matchesList("descriptiveName", words) || !matchesList("quantity", value)

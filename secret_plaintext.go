@@ -116,17 +116,22 @@ func (v *view) checkPendingReverts(cmd *command, who caller) error {
 	if !slices.ContainsFunc(cmd.Changes, change.isSecret) {
 		return nil
 	}
-	isWritten, secrets := map[string]bool{}, variableIndex{}
+	isWritten := map[string]bool{}
+	secrets := variableIndex{}
 	for _, ch := range cmd.Changes {
 		isWritten[ch.Key] = true
 		if ch.isSecret() {
 			secrets.add(ch.Key)
 		}
 	}
+
 	for _, r := range v.activeReverts(0) {
+		if r.Namespace != cmd.NS {
+			continue
+		}
 		for key, prior := range r.Keys {
-			isPlaintext := change{Value: prior.Value}.isPlaintext()
-			if r.Namespace == cmd.NS && isPlaintext && !isWritten[key] && secrets.find(key) != nil {
+			revertsToPlaintext := change{Value: prior.Value}.isPlaintext() && !isWritten[key]
+			if revertsToPlaintext && secrets.find(key) != nil {
 				advice := "wait for that revert"
 				if who.can(admin, cmd.NS) {
 					advice = fmt.Sprintf(`run "confman keep %d" first`, r.revision)
@@ -159,14 +164,20 @@ func (v *view) skipDeclassified(past reference, changes []change, extras *respon
 	if len(secrets) == 0 {
 		return changes
 	}
-	skipped, variables := slices.Sorted(maps.Keys(secrets)), variableIndex{}
+
+	skipped := slices.Sorted(maps.Keys(secrets))
+	variables := variableIndex{}
 	for _, key := range skipped {
 		variables.add(key)
 	}
 	extras.addNote(codePlaintextSkipped, skipped, fmt.Sprintf("%s: skipped, because a secret would revert to plaintext; %s",
 		truncate(describeSecretKeys(secrets), 500), restoreAsSecretAdvice(past, skipped[0], secrets[skipped[0]])))
 	return slices.DeleteFunc(slices.Clone(changes), func(ch change) bool {
-		return secrets[ch.Key] != "" || ch.Value == nil && variables.find(ch.Key) != nil && isEncrypted(v.valueOrEmpty(past.ns, ch.Key))
+		if secrets[ch.Key] != "" {
+			return true
+		}
+		deletesSameVariable := ch.Value == nil && variables.find(ch.Key) != nil
+		return deletesSameVariable && isEncrypted(v.valueOrEmpty(past.ns, ch.Key))
 	})
 }
 
@@ -229,7 +240,12 @@ func (e *eventRecord) endsSecret() bool {
 		return false
 	}
 	ev := e.event()
-	return !ev.Redacted.NewValue && isEncrypted(*ev.OldValue) && (ev.NewValue == nil || !isEncrypted(*ev.NewValue))
+	if ev.Redacted.NewValue {
+		return false
+	}
+	wasSecret := isEncrypted(*ev.OldValue)
+	isSecret := change{Value: ev.NewValue}.isSecret()
+	return wasSecret && !isSecret
 }
 
 // plaintextSecrets returns the plaintext entries of ns whose variable is a secret, or was one until
@@ -278,8 +294,12 @@ func (v *view) descendsFrom(r *record, rev uint64) bool {
 	if e == nil || e.id.Rev != rev {
 		return false
 	}
-	ev := e.event() // each later event has added a version, unless one was a deletion
-	return ev.NewValue != nil && !isEncrypted(*ev.NewValue) && r.history.seq+ev.Version == e.history.seq+r.version
+
+	ev := e.event()
+	setsPlaintext := change{Value: ev.NewValue}.isPlaintext()
+	// Each later event has added a version, unless one was a deletion.
+	wasDeletedSince := r.history.seq+ev.Version != e.history.seq+r.version
+	return setsPlaintext && !wasDeletedSince
 }
 
 // passwordCache remembers which plaintext values look like passwords, because the test is slow. The

@@ -107,7 +107,10 @@ func usableKeys(list []string) (keys []string, err error) {
 		return list, nil
 	}
 	for _, key := range list {
-		if len(keys) < maxRecipients && strings.HasPrefix(key, "age1") && isPublicKey(key) {
+		if len(keys) == maxRecipients {
+			break
+		}
+		if strings.HasPrefix(key, "age1") && isPublicKey(key) {
 			keys = append(keys, key)
 		}
 	}
