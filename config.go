@@ -157,10 +157,14 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 			empty = given.Name
 		}
 	})
+
+	isKnownKind := slices.Contains([]string{"key", "secret", "age"}, f.keygenKind)
+	namesOneKind := set.NArg() <= 1 && isKnownKind
+	conflictsWithSalvage := f.restoreFile != "" || f.join || f.checkOnly
 	switch {
 	case f.keygen && set.NFlag() > 1:
 		return usageErrorf("-keygen cannot be combined with other flags")
-	case f.keygen && (set.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, f.keygenKind)):
+	case f.keygen && !namesOneKind:
 		return usageErrorf("-keygen %s: expected key, secret or age", strings.Join(set.Args(), " "))
 	case f.version && set.NFlag() > 1:
 		return usageErrorf("-version cannot be combined with other flags")
@@ -174,7 +178,7 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 		return usageErrorf("-join requires -config")
 	case f.join && f.restoreFile != "":
 		return usageErrorf("-restore creates a new cluster and cannot be combined with -join")
-	case f.salvageFile != "" && (f.restoreFile != "" || f.join || f.checkOnly):
+	case f.salvageFile != "" && conflictsWithSalvage:
 		return usageErrorf("-salvage cannot be combined with -restore, -join or -check")
 	}
 	return nil
@@ -300,7 +304,9 @@ func (c *config) expandMembers() error {
 // quotes the text, which may be a sign-in link.
 func parseMemberURL(text, scheme string) (n nodeConfig, _ error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || !strings.EqualFold(strings.TrimSuffix(text, "/"), u.Scheme+"://"+u.Host) {
+	hasHost := err == nil && u.Host != ""
+	isOrigin := hasHost && strings.EqualFold(strings.TrimSuffix(text, "/"), u.Scheme+"://"+u.Host)
+	if !isOrigin {
 		return n, fmt.Errorf("expected only a scheme, host and port, as in %slocalhost:5000", scheme)
 	}
 	if u.Scheme+"://" != scheme {
@@ -677,7 +683,8 @@ func (n nodeConfig) validatePort(name string, port int, others []nodeConfig) err
 		return fmt.Errorf("%s: %d must be between 1 and 65535", name, port)
 	}
 	for _, o := range others {
-		if strings.EqualFold(o.Address, n.Address) && (port == o.ApiPort || port == o.RaftPort) {
+		usesPort := port == o.ApiPort || port == o.RaftPort
+		if strings.EqualFold(o.Address, n.Address) && usesPort {
 			return fmt.Errorf("%s: %s is already used by node %s", name, hostPort(n.Address, port), o.Id)
 		}
 	}
@@ -696,7 +703,10 @@ func validateHost(host string) error {
 	if ip != nil {
 		return nil
 	}
-	if len(host) > 253 || invalidLabel.MatchString(host) || !validHost.MatchString(host) || numericTLD.MatchString(host) {
+
+	fitsDNSLimits := len(host) <= 253 && !invalidLabel.MatchString(host)
+	isHostName := fitsDNSLimits && validHost.MatchString(host) && !numericTLD.MatchString(host)
+	if !isHostName {
 		return fmt.Errorf("%q is neither an IP address nor a host name", host)
 	}
 	return nil
@@ -760,7 +770,8 @@ func (c *config) parseSecrets() error {
 
 // bootstrapAdvice returns what -check prints about Cluster.Bootstrap, or "".
 func (c *config) bootstrapAdvice() string {
-	if c.Cluster.Bootstrap == "" && len(c.Cluster.Nodes) > 1 && !c.Cluster.Join {
+	bootstrapsWithPeers := len(c.Cluster.Nodes) > 1 && !c.Cluster.Join
+	if bootstrapsWithPeers && c.Cluster.Bootstrap == "" {
 		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster`
 	}
 	return ""
@@ -775,7 +786,8 @@ func (c *config) logWarnings(log *slog.Logger) {
 
 	listenHost := cmp.Or(c.Cluster.Listen, c.self().Address)
 	hasRemoteNode := slices.ContainsFunc(c.Cluster.Nodes, func(n nodeConfig) bool { return !isLoopback(n.Address) })
-	if len(c.secrets) == 0 && (!isLoopback(listenHost) || hasRemoteNode) {
+	isLocalCluster := isLoopback(listenHost) && !hasRemoteNode
+	if len(c.secrets) == 0 && !isLocalCluster {
 		log.Warn("peer traffic is unencrypted, and anyone who can reach a Raft port has full access; set Cluster.Secret")
 	}
 	if c.Tls.Cert == "" && !isLoopback(listenHost) {
@@ -784,7 +796,9 @@ func (c *config) logWarnings(log *slog.Logger) {
 
 	for _, i := range c.Auth.Issuers {
 		source := cmp.Or(i.PublicKeys, i.Url)
-		if u, err := url.Parse(source); err == nil && u.Scheme == "http" && !isLoopback(u.Hostname()) {
+		u, err := url.Parse(source)
+		isPlainHTTP := err == nil && u.Scheme == "http"
+		if isPlainHTTP && !isLoopback(u.Hostname()) {
 			log.Warn("an issuer's public keys are fetched over HTTP, so an attacker on the network can forge tokens; use HTTPS",
 				"issuer", i.Name, "address", source)
 		}
@@ -795,8 +809,10 @@ func (c *config) logWarnings(log *slog.Logger) {
 			log.Warn("the node will not see replacements of a bind-mounted file; mount its directory instead", "file", file)
 		}
 	}
-	hasSecret := c.hasSecret() || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
-		slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
+
+	hasPlaintextKey := slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext)
+	hasClientSecret := slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
+	hasSecret := c.hasSecret() || hasPlaintextKey || hasClientSecret
 	if hasSecret && othersMay(c.file, othersRead) {
 		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+c.file)
 	}
@@ -808,9 +824,11 @@ func (c *config) warnIfBoundToLoopback(log *slog.Logger, bound net.Addr) {
 	host := c.self().Address
 	boundByName := c.Cluster.Listen == "" && net.ParseIP(host) == nil && !isLoopback(host)
 	addr, ok := bound.(*net.TCPAddr)
-	if !ok || !addr.IP.IsLoopback() || !boundByName {
+	boundToLoopback := ok && addr.IP.IsLoopback()
+	if !boundToLoopback || !boundByName {
 		return
 	}
+
 	isRemotePeer := func(n nodeConfig) bool { return n.Id != c.Cluster.NodeId && n.isRemote() }
 	if slices.ContainsFunc(c.Cluster.Nodes, isRemotePeer) {
 		log.Warn("peers cannot reach this node because its hostname resolves to a loopback address; "+
@@ -828,8 +846,10 @@ func (n nodeConfig) isRemote() bool {
 
 // isLoopback reports whether host is "localhost" or a loopback IP address.
 func isLoopback(host string) bool {
-	ip := net.ParseIP(host)
-	return ip != nil && ip.IsLoopback() || strings.EqualFold(host, "localhost")
+	if ip := net.ParseIP(host); ip != nil {
+		return ip.IsLoopback()
+	}
+	return strings.EqualFold(host, "localhost")
 }
 
 // A nodeSecret is shared by the nodes of a cluster. Each node derives every node's private key from

@@ -62,7 +62,7 @@ func main() {
 	if len(os.Args) > 2 && os.Args[1] == "help" { // confman help set
 		os.Args = []string{os.Args[0], os.Args[2], "-h"}
 	}
-	if len(os.Args) > 1 && (os.Args[1] == "help" || os.Args[1] == "version") {
+	if len(os.Args) > 1 && slices.Contains([]string{"help", "version"}, os.Args[1]) {
 		os.Args[1] = "-" + os.Args[1]
 	}
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
@@ -72,11 +72,13 @@ func main() {
 		flushStderr()
 		return
 	}
+
 	hup := make(chan os.Signal, 1) // register early, because by default SIGHUP kills the process
 	signal.Notify(hup, syscall.SIGHUP)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
-	if err := run(ctx, hup, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
+	err := run(ctx, hup, os.Args[1:], os.Stdout)
+	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		exit(err)
 	}
 	flushStderr()
@@ -132,7 +134,8 @@ func parseServerArgs(args []string) (*config, error) {
 		printOverview(set)
 		return nil, err
 	}
-	if err == nil && !f.keygen && set.NArg() > 0 {
+	hasStrayArgument := !f.keygen && set.NArg() > 0
+	if err == nil && hasStrayArgument {
 		err = fmt.Errorf("unexpected argument %q", set.Arg(0))
 	}
 	if err != nil {
@@ -308,7 +311,10 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	go s.auth.watchKeys(hup, s.reload, s.closing)
 	go func() { // a stalled reader must not prevent the shutdown
 		fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
-		welcome := cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
+		welcome := cfg.file == ""
+		if !welcome && cfg.generatesAdminKey {
+			welcome = isTerminal(os.Stdout)
+		}
 		if welcome && pollUntil(ctx, n.isLeader) {
 			printWelcome(cfg, stdout, keyIsNew)
 		}
@@ -428,9 +434,11 @@ func (s *server) trackConnection(_ net.Conn, state http.ConnState) {
 // confirmStart prompts before a bare "confman" creates a new server for a user who already has one.
 // That user probably expected a list of commands.
 func confirmStart(ctx context.Context, cfg *config) error {
-	if len(cfg.flags.args) > 0 || cfg.hasRaftLog() || !isInteractive() {
+	isBareFirstStart := len(cfg.flags.args) == 0 && !cfg.hasRaftLog()
+	if !isBareFirstStart || !isInteractive() {
 		return nil
 	}
+
 	spec, _ := parseServerSpec(os.Getenv("CONFMAN_URL")) // strips the API key from a sign-in link
 	urls := spec.urls
 	if logins, _ := readLogins(); urls == nil && len(logins) > 0 {
@@ -485,12 +493,14 @@ func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 // openListeners opens the API and Raft ports. If one is in use on the first start of a node without
 // a configuration file, the node moves to the next free pair and keeps it from then on.
 func openListeners(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
+	const maxMoves = 100
 	mayMove := cfg.file == "" && !cfg.hasRaftLog() && !fileExists(cfg.addressPath())
 	host := cmp.Or(cfg.Cluster.Listen, cfg.self().Address)
 	self := &cfg.Cluster.Nodes[0]
 	for tried := 0; ; tried++ {
 		api, peers, err = listenBoth(host, cfg.self())
-		if !isPortInUse(err) || !mayMove || tried == 100 {
+		mayRetry := mayMove && tried < maxMoves
+		if !isPortInUse(err) || !mayRetry {
 			return api, peers, err
 		}
 		self.ApiPort += 2
@@ -529,10 +539,14 @@ func listen(host string, port int) (net.Listener, error) {
 // if there is none. The result includes the commit if it is known.
 func version() string {
 	info, ok := debug.ReadBuildInfo()
-	if !ok || info.Main.Version == "" || info.Main.Version == "(devel)" {
+	if !ok {
 		return "devel"
 	}
 	v := info.Main.Version
+	if v == "" || v == "(devel)" {
+		return "devel"
+	}
+
 	for _, s := range info.Settings {
 		commit := fmt.Sprintf("%.12s", s.Value)
 		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // only a pseudo-version includes it

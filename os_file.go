@@ -208,7 +208,10 @@ const othersRead = 0o004
 // othersMay reports whether every user has any of the given permissions. Windows has no such bits.
 func othersMay(path string, permissions fs.FileMode) bool {
 	info, err := os.Stat(path)
-	return !isWindows && err == nil && info.Mode()&permissions != 0
+	if isWindows || err != nil {
+		return false
+	}
+	return info.Mode()&permissions != 0
 }
 
 // createPrivate creates or truncates a file. Only the owner can read a new one.
@@ -248,7 +251,8 @@ func isStream(name string, info fs.FileInfo) bool {
 // isDescriptorPath reports whether a result of resolveSymlinks names an open file descriptor.
 func isDescriptorPath(path string) bool {
 	dir := filepath.Dir(path)
-	return filepath.Base(dir) == "fd" && (dir == "/dev/fd" || strings.HasPrefix(dir, "/proc/"))
+	isInProc := strings.HasPrefix(dir, "/proc/") && filepath.Base(dir) == "fd"
+	return dir == "/dev/fd" || isInProc
 }
 
 // resolveSymlinks follows symbolic links like filepath.EvalSymlinks, but the target need not exist.

@@ -69,7 +69,13 @@ func checkReadable(path string) error {
 // haveSameOwner reports whether two files belong to the same user.
 func haveSameOwner(a, b string) bool {
 	var statA, statB syscall.Stat_t
-	return syscall.Lstat(a, &statA) == nil && syscall.Stat(b, &statB) == nil && statA.Uid == statB.Uid
+	if err := syscall.Lstat(a, &statA); err != nil {
+		return false
+	}
+	if err := syscall.Stat(b, &statB); err != nil {
+		return false
+	}
+	return statA.Uid == statB.Uid
 }
 
 // freeBytes returns the space available to the current user on the file system that contains dir.
@@ -110,8 +116,11 @@ func hasHardLinks(file fs.FileInfo) bool { return file.Sys().(*syscall.Stat_t).N
 // ownedByOtherUser reports whether path belongs to another user. It is always false for root.
 func ownedByOtherUser(path string) bool {
 	info, err := os.Lstat(path)
+	if err != nil {
+		return false
+	}
 	uid := os.Geteuid()
-	return uid != 0 && err == nil && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
+	return uid != 0 && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
 }
 
 // copyPermissions gives f the owner, mode and ACL of the file at path, which old describes.
