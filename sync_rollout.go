@@ -103,11 +103,14 @@ func (w *syncedWorkload) observe(o *syncedObject) {
 		delete(w.applied, o)
 		return
 	}
-	recorded, h := w.Metadata.Annotations[o.versionAnnotation()], o.history
+	recorded := w.Metadata.Annotations[o.versionAnnotation()]
+	h := o.history
 	if w.applied[o] == nil {
 		w.applied[o] = h.settled
 		isOlder := !w.Metadata.CreationTimestamp.After(h.first.from)
-		if earlier := periodOf(recorded); recorded != "" && isOlder && !earlier.sameData(h.settled) {
+		earlier := periodOf(recorded)
+		recordsOtherData := recorded != "" && !earlier.sameData(h.settled)
+		if isOlder && recordsOtherData {
 			w.applied[o] = earlier
 		}
 	}
@@ -130,34 +133,51 @@ func (w *syncedWorkload) ignorePastStarts() {
 	}
 }
 
-// judge looks for evidence against the changes that a workload has on trial, and acts on it.
+// judge looks for evidence against the changes that a workload has on trial. It sends no
+// request: it only chooses the data of the objects, which the same pass then writes.
+//
+// A verdict takes several passes. A failed pod accuses a change, and restore undoes it. The trial
+// continues with the previous data. If pods pass with that, convict confirms the rejection. If they
+// fail with it too, acquit puts the change back.
 func (s *syncer) judge(w *syncedWorkload) {
 	t := w.trial
 	if t == nil {
 		return
 	}
+
+	// A new template, such as a new image, may be the cause of any failure from now on.
 	if w.templateID() != t.template {
-		t.overtaken, t.failure = true, ""
+		t.overtaken = true
+		t.failure = ""
 	}
+
+	// Pods say nothing about data for which the workload has yet to be restarted.
 	for o, applied := range w.applied {
 		isOutdated := o.data != nil && !maps.Equal(applied.data, o.data)
 		if isOutdated && t.has(o) {
-			return // the pods have data that is already being replaced
+			return
 		}
 	}
+
+	// Note the progress before any failure, because handleFailure measures lateness from it.
 	if passed := w.countPassed(); passed > t.progress.passed {
 		t.progress.passed = passed
 		t.progress.advanced = time.Now()
 	}
+
+	// Conclude the earlier restores before making another. The pods that have passed so far say
+	// nothing about the data that a new one brings back.
 	s.convict(w)
 
+	// Act on failed pods until the data changes, or the trial has a failure that no restore can fix.
 	for _, p := range w.pods {
 		c := w.failedContainer(p)
 		isEvidence := c != nil && t.isTriedBy(p)
 		if !isEvidence || t.failure != "" {
 			continue
 		}
-		if s.handleFailure(p, c) {
+		hasChangedData := s.handleFailure(p, c)
+		if hasChangedData {
 			return
 		}
 	}
@@ -173,11 +193,14 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 		s.log.problem("%s; keeping the data, because the pod template has changed since", reason)
 		return false
 	}
+
+	// Undo a change, unless the workload was broken before it, or had long been healthy with it.
 	isLate := t.progress.passed > 0 && c.unready.Sub(t.progress.advanced) > w.progressDeadline()
 	mayRestore := t.wasWorking && !isLate
 	if mayRestore && s.restore(p, c) {
 		return true
 	}
+
 	// One sick pod among healthy ones with the same data says nothing for a change that none of
 	// them has.
 	isBystander := c.run.number == c.ignored && w.hasWitness()
@@ -185,9 +208,12 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 		c.excused = true
 		return false
 	}
+
+	// Nothing more is undone, and a pod still fails, so the changes that were undone are not the cause.
 	if t.wasWorking && s.acquit(t, reason) {
 		return true
 	}
+
 	if isLate {
 		s.log.problem("%s; keeping the data, because pods had passed with it long before", reason)
 	} else {
@@ -325,7 +351,8 @@ func (s *syncer) newestSuspects(p *syncedPod, origin dataOrigin) (suspects []*sy
 		changedAt := t.changes[o].at
 		fallback := t.fallbackOf(o)
 		isDecided := o.change.rejected != "" || o.change.verdict == verdictAcquitted
-		canUndo := len(fallback) > 0 && !maps.Equal(fallback, o.data) && s.refusal(o, fallback) == ""
+		hasFallback := len(fallback) > 0 && !maps.Equal(fallback, o.data)
+		canUndo := hasFallback && s.refusal(o, fallback) == ""
 		isCandidate := o.origin() == origin && p.mayHave(o)
 		isSuspect := isCandidate && canUndo && !isDecided
 		if !isSuspect || changedAt.Before(newest) {
@@ -343,7 +370,8 @@ func (s *syncer) newestSuspects(p *syncedPod, origin dataOrigin) (suspects []*sy
 // fallbackOf returns what an object returns to if the trial fails. With -rolling, that is what the leader
 // calls good, whatever the workload had before.
 func (t *workloadTrial) fallbackOf(o *syncedObject) kubeData {
-	if t.has(o) && o.member != nil && o.member.goodData != nil {
+	hasGood := o.member != nil && o.member.goodData != nil
+	if t.has(o) && hasGood {
 		return o.member.goodData
 	}
 	return t.changes[o].fallback
@@ -427,9 +455,11 @@ func (p *syncPass) advance(ctx context.Context, w *syncedWorkload, objects []*sy
 	var blocked []*syncedObject // those that cannot go on after err
 	switch {
 	case changed != nil:
-		blocked, err = changed, p.restart(ctx, w, changed)
+		blocked = changed
+		err = p.restart(ctx, w, changed)
 	case lagging != nil:
-		blocked, err = lagging, p.correct(ctx, w, lagging)
+		blocked = lagging
+		err = p.correct(ctx, w, lagging)
 	case w.trial != nil && w.hasPassed():
 		blocked = slices.DeleteFunc(slices.Clone(objects), func(o *syncedObject) bool { return !w.trial.has(o) })
 		if err = p.record(ctx, w, objects, nil); err == nil {
@@ -450,7 +480,10 @@ func (p *syncPass) advance(ctx context.Context, w *syncedWorkload, objects []*sy
 			status = afterErr
 		}
 		o.status = o.status.worst(status)
-		isRolling = isRolling || status.state == stateStarting || err == nil && w.trial.has(o)
+		isOnTrial := err == nil && w.trial.has(o)
+		if status.state == stateStarting || isOnTrial {
+			isRolling = true
+		}
 	}
 	return isRolling
 }
@@ -501,7 +534,8 @@ func (s *syncer) restart(ctx context.Context, w *syncedWorkload, objects []*sync
 		} else if !t.has(o) {
 			c.fallback = w.applied[o].data
 		}
-		t.changes[o], w.applied[o] = c, o.history.settled
+		t.changes[o] = c
+		w.applied[o] = o.history.settled
 		s.log.printf("%s: restarting %s", o.object, w)
 	}
 	w.trial = t
@@ -557,7 +591,8 @@ func (s *syncer) mark(ctx context.Context, w *syncedWorkload, objects []*syncedO
 		if keepsStale && mark == w.Spec.Template.Metadata.Annotations[key] {
 			mark = fmt.Sprint(version, " ", s.listed.Unix())
 		}
-		annotations[key], template[key] = version+rollingSuffix, mark
+		annotations[key] = version + rollingSuffix
+		template[key] = mark
 		if mark == "" {
 			template[key] = nil
 		}
@@ -579,7 +614,8 @@ func (w *syncedWorkload) hasMarkOf(p *syncedPod, o *syncedObject) bool {
 func (w *syncedWorkload) keptData(o *syncedObject) (periods []*dataPeriod) {
 	for _, p := range w.pods {
 		switch {
-		case !w.replaces(p) || !w.isObserved() || !w.hasMarkOf(p, o):
+		case !w.replaces(p): // a restart would not help
+		case !w.isObserved() || !w.hasMarkOf(p, o): // the controller may yet replace it
 		case w.keepsRejectedData(p): // see deleteRejected
 		case !p.isReady(): // it holds up any rollout, unless it is about to crash
 			periods = append(periods, p.keptData(o, o.healthy)...)
@@ -620,7 +656,8 @@ func (s *syncer) statusOf(w *syncedWorkload, o *syncedObject) syncStatus {
 		return syncStatus{stateFailed, reason}
 	}
 	status := syncStatus{state: stateRunning}
-	if w.trial.has(o) && w.isRestartable() || s.isDraining(w, o) {
+	isRollingOut := w.trial.has(o) && w.isRestartable()
+	if isRollingOut || s.isDraining(w, o) {
 		status.state = stateStarting
 	}
 	for _, p := range w.pods {
@@ -679,8 +716,12 @@ func (w *syncedWorkload) isStuckAt(p *syncedPod, o *syncedObject) bool {
 	if maps.Equal(w.trial.changes[o].fallback, o.data) && !crashes {
 		patience = o.healthy
 	}
-	isBlocking := w.kind == kubeStatefulSet && w.isObserved() && w.replaces(p) && !p.isReady()
-	return isBlocking && p.keptData(o, patience) != nil && time.Since(w.trial.progress.began) >= patience
+	isAwaited := w.kind == kubeStatefulSet && !p.isReady()
+	isReplaceable := w.isObserved() && w.replaces(p)
+	if !isAwaited || !isReplaceable {
+		return false
+	}
+	return p.keptData(o, patience) != nil && time.Since(w.trial.progress.began) >= patience
 }
 
 // isWorking reports whether a pod's failure after a restart would be news: a pod is ready, and none
@@ -712,13 +753,18 @@ func (w kubeWorkload) replaces(p *syncedPod) bool { return w.isRestartable() && 
 // isPartitioned reports whether a StatefulSet's partition keeps a pod on its old template.
 func (w kubeWorkload) isPartitioned(p *syncedPod) bool {
 	ordinal, err := strconv.Atoi(strings.TrimPrefix(p.Metadata.Name, w.Metadata.Name+"-"))
+	if err != nil {
+		return false
+	}
 	partition := w.Spec.UpdateStrategy.RollingUpdate.Partition
-	return partition > 0 && err == nil && ordinal-w.Spec.Ordinals.Start < partition
+	return partition > 0 && ordinal-w.Spec.Ordinals.Start < partition
 }
 
 // isRestartable reports whether a new template would start a rollout, and no operator would revert it.
 func (w kubeWorkload) isRestartable() bool {
-	return !w.Spec.Paused && w.Spec.UpdateStrategy.Type != "OnDelete" && !w.Metadata.controller().Controller
+	rollsOut := !w.Spec.Paused && w.Spec.UpdateStrategy.Type != "OnDelete"
+	hasOperator := w.Metadata.controller().Controller
+	return rollsOut && !hasOperator
 }
 
 // canTry reports whether a restart gives any pod the data.
@@ -779,7 +825,8 @@ func (w kubeWorkload) isObserved() bool { return w.Status.ObservedGeneration >= 
 func (w kubeWorkload) hasReplacedPods() bool {
 	desired, updated, _ := w.podCounts()
 	hasSurplus := w.kind == kubeDeployment && w.Status.Replicas > min(updated, desired)
-	return w.isObserved() && !hasSurplus && updated >= desired-w.Spec.UpdateStrategy.RollingUpdate.Partition
+	hasUpdatedAll := updated >= desired-w.Spec.UpdateStrategy.RollingUpdate.Partition
+	return w.isObserved() && !hasSurplus && hasUpdatedAll
 }
 
 // isComplete reports whether the controller has finished the rollout.
