@@ -47,7 +47,8 @@ func (n *raftNode) retentionLoop() error {
 // trimOnce proposes one trim if this node is the leader and there is enough to remove.
 func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	limits := n.cfg.Audit
-	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.isLeader() {
+	keepsEverything := limits.KeepDays == 0 && limits.KeepEvents == 0
+	if keepsEverything || !n.isLeader() {
 		return false, nil
 	}
 	var cutoff int64
@@ -123,9 +124,12 @@ func (v *view) nextTrim(keep uint64, cutoff int64) *trimRequest {
 func (b *batch) applyTrim(c *command) *result {
 	abortUnlessValid(c, c.Trim != nil)
 	after, through := c.Trim.After, c.Trim.Through
-	if after != b.state.Trimmed.Rev || through <= after || through > b.state.Revision {
+	followsLastTrim := after == b.state.Trimmed.Rev
+	endsWithinLog := after < through && through <= b.state.Revision
+	if !followsLastTrim || !endsWithinLog {
 		return &result{rev: b.state.Revision}
 	}
+
 	// Collect first: deleting records invalidates the cursor.
 	var trimmed []*eventRecord
 	for e := range b.eventsAfter(eventID{}) {
@@ -170,8 +174,9 @@ func (b *batch) recordTrimmed(e *eventRecord) {
 
 	key := entryKey(ns, e.event().Key)
 	tombstone := b.record(bucketDeleted, key)
+	isLastEvent := tombstone != nil && tombstone.rev == e.id.Rev
 	// A pending revert needs the tombstone to tell that the key has not changed since the delete.
-	if tombstone != nil && tombstone.rev == e.id.Rev && b.get(bucketReverts, uint64Bytes(e.id.Rev)) == nil {
+	if isLastEvent && b.get(bucketReverts, uint64Bytes(e.id.Rev)) == nil {
 		n.PurgedRev = e.id.Rev
 		b.delete(bucketDeleted, key)
 	}

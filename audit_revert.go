@@ -139,9 +139,14 @@ func (x revertIndex) remove(r *revert) {
 // a rollback is exempt: it stores no new secret, and someone has chosen to make the key plaintext.
 func (s *server) checkTemporarySecrets(p *pendingWrite) error {
 	cmd := p.cmd
-	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, change.isSecret) || p.origin.isRestore && !s.cfg.KeepSecretsEncrypted {
+	hasTemporarySecret := cmd.RevertsAt != 0 && slices.ContainsFunc(cmd.Changes, change.isSecret)
+	if !hasTemporarySecret {
 		return nil
 	}
+	if p.origin.isRestore && !s.cfg.KeepSecretsEncrypted {
+		return nil
+	}
+
 	if err := s.awaitReadIndex(p.ctx, noBarrier); err != nil {
 		return err
 	}
@@ -154,7 +159,8 @@ func (s *server) checkTemporarySecrets(p *pendingWrite) error {
 		cache := revertCache{}
 		for _, w := range plan.writes {
 			old := v.permanentValue(w.Key, v.priorValue(cmd.NS, w), cache)
-			written, restored = append(written, w.change), append(restored, change{w.Key, old.Value, old.Type})
+			written = append(written, w.change)
+			restored = append(restored, change{w.Key, old.Value, old.Type})
 		}
 		if found := v.plaintextForSecrets(cmd.NS, restored, written); len(found) > 0 {
 			return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
@@ -372,7 +378,9 @@ func (s *server) cancelRevert(c *request) error {
 	if err != nil {
 		return err
 	}
-	if len(active) == 0 || active[0].revision != rev || !c.caller.can(reader, active[0].Namespace) {
+
+	isActive := len(active) > 0 && active[0].revision == rev
+	if !isActive || !c.caller.can(reader, active[0].Namespace) {
 		return noRevertError(rev)
 	}
 	ns := active[0].Namespace
