@@ -175,7 +175,8 @@ func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 	}
 	header := token.Signatures[0].Header
 	for _, k := range set.keys {
-		wrongID := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
+		bothHaveID := header.KeyID != "" && k.KeyID != ""
+		wrongID := bothHaveID && header.KeyID != k.KeyID
 		wrongAlgorithm := k.Algorithm != "" && header.Algorithm != k.Algorithm
 		if wrongID || wrongAlgorithm {
 			continue
@@ -370,7 +371,10 @@ func (c tokenClaims) hasOverage(name string) bool {
 	}
 	var distributed map[string]string
 	json.Unmarshal(c["_claim_names"], &distributed)
-	return distributed[name] != "" || name == "groups" && c.value("hasgroups") == "true"
+	if distributed[name] != "" {
+		return true
+	}
+	return name == "groups" && c.value("hasgroups") == "true"
 }
 
 // A tokenIssuer is a configured issuer with its JWKS.
@@ -539,7 +543,10 @@ func (i *tokenIssuer) loadCachedJWKS() {
 		return // usually not cached yet
 	}
 	var cached cachedJWKS
-	if json.Unmarshal(b, &cached) != nil || cached.URL != i.Url || cached.PublicKeys != i.PublicKeys {
+	if err := json.Unmarshal(b, &cached); err != nil {
+		return
+	}
+	if cached.URL != i.Url || cached.PublicKeys != i.PublicKeys {
 		return
 	}
 	if set, err := parseJWKS(cached.JWKS); err == nil {
@@ -673,7 +680,8 @@ func asDowngrade(err error) error {
 // checkDowngrade refuses to go from an HTTPS URL to an HTTP one. An admin who has set PublicKeys to
 // an HTTP URL trusts the network already, and is warned at startup.
 func (i issuerConfig) checkDowngrade(what, from, to string) error {
-	if urlScheme(from) != "https" || urlScheme(to) != "http" || urlScheme(i.PublicKeys) == "http" {
+	isDowngrade := urlScheme(from) == "https" && urlScheme(to) == "http"
+	if !isDowngrade || urlScheme(i.PublicKeys) == "http" {
 		return nil
 	}
 	target, _ := url.Parse(to) // it has a scheme
@@ -775,7 +783,8 @@ var multiTenantIssuers = map[string]string{
 
 // validateIssuers returns the first problem with Auth.Url or Auth.Issuers.
 func (c *config) validateIssuers() error {
-	if c.Auth.Url != "" && (!isHTTPURL(c.Auth.Url) || strings.ContainsAny(c.Auth.Url, "?#")) {
+	isBaseURL := func(s string) bool { return isHTTPURL(s) && !strings.ContainsAny(s, "?#") }
+	if c.Auth.Url != "" && !isBaseURL(c.Auth.Url) {
 		return fmt.Errorf("Auth.Url: %q is not a valid cluster URL, such as https://confman.example.com", c.Auth.Url)
 	}
 	if len(c.Auth.Issuers) > 0 && c.Auth.Url == "" {
@@ -814,7 +823,9 @@ func (i issuerConfig) validate(path string, earlier []issuerConfig) error {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.Claims)) {
-		if value := i.Claims[name]; name == "" || value == "" || strings.Contains(value, "*") {
+		value := i.Claims[name]
+		isIncomplete := name == "" || value == ""
+		if isIncomplete || strings.Contains(value, "*") {
 			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value without wildcards", path, name, value)
 		}
 	}
@@ -828,7 +839,10 @@ func (i issuerConfig) validate(path string, earlier []issuerConfig) error {
 
 func isHTTPURL(s string) bool {
 	u, err := url.Parse(s)
-	return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != ""
+	if err != nil || u.Host == "" {
+		return false
+	}
+	return u.Scheme == "https" || u.Scheme == "http"
 }
 
 // sameURL reports whether two URLs are equal, ignoring case, trailing slashes and default ports.
@@ -837,8 +851,11 @@ func sameURL(a, b string) bool { return canonicalURL(a) == canonicalURL(b) }
 func canonicalURL(s string) string {
 	s = strings.TrimRight(strings.ToLower(s), "/")
 	u, err := url.Parse(s)
+	if err != nil {
+		return s
+	}
 	defaultPorts := map[string]string{"https": "443", "http": "80"}
-	if err != nil || u.Port() == "" || u.Port() != defaultPorts[u.Scheme] {
+	if u.Port() == "" || u.Port() != defaultPorts[u.Scheme] {
 		return s
 	}
 	u.Host = strings.TrimSuffix(u.Host, ":"+u.Port())

@@ -206,7 +206,10 @@ func (a *authenticator) redeemCode(c *request) error {
 	code, isCode := strings.CutPrefix(strings.TrimSpace(body.Code), loginCodePrefix)
 	code, _, _ = strings.Cut(code, "@")
 	var login loginResult
-	valid := isCode && issuers.loginProviders() != nil && issuers.decrypt(code, challenge, &login) == nil
+	valid := false
+	if isCode && issuers.loginProviders() != nil {
+		valid = issuers.decrypt(code, challenge, &login) == nil
+	}
 	if !valid || time.Now().Unix() > login.CodeExpiry {
 		return errForbidden.errorf("this code belongs to another login or is older than %v; sign in again", loginCodeTTL)
 	}
@@ -404,7 +407,9 @@ func (i *tokenIssuer) authStyles(endpoints oidcDiscovery) []oauth2.AuthStyle {
 	basic := slices.Contains(endpoints.AuthMethods, "client_secret_basic")
 	post := slices.Contains(endpoints.AuthMethods, "client_secret_post")
 	switch {
-	case post && !basic || i.ClientSecret == "": // a public client sends only client_id
+	case i.ClientSecret == "": // a public client sends only client_id
+		return []oauth2.AuthStyle{oauth2.AuthStyleInParams}
+	case post && !basic:
 		return []oauth2.AuthStyle{oauth2.AuthStyleInParams}
 	case basic && !post:
 		return []oauth2.AuthStyle{oauth2.AuthStyleInHeader}
@@ -444,7 +449,9 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 			return nil, i.unavailable(err, retryAdvice)
 		}
 		// Not every provider reports credentials in the wrong place as invalid_client.
-		if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.ErrorCode != "invalid_grant" && len(styles) > 1 {
+		e, ok := errors.AsType[*oauth2.RetrieveError](err)
+		mayBeWrongStyle := ok && e.ErrorCode != "invalid_grant"
+		if mayBeWrongStyle && len(styles) > 1 {
 			return nil, authStyleError{styles[1]}
 		}
 		return nil, errForbidden.errorf("%s did not confirm your identity; sign in again, or check the node's log", i.Name)
@@ -498,8 +505,10 @@ func isIssuerOutage(err error) bool {
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
 		status = e.Response.StatusCode
 	}
-	_, inTransit := errors.AsType[net.Error](err)
-	return inTransit || errors.Is(err, io.ErrUnexpectedEOF) || status == http.StatusTooManyRequests || status >= 500
+	_, isNetError := errors.AsType[net.Error](err)
+	failedInTransit := isNetError || errors.Is(err, io.ErrUnexpectedEOF)
+	isUnhealthy := status == http.StatusTooManyRequests || status >= 500
+	return failedInTransit || isUnhealthy
 }
 
 // verifyIDToken checks that the provider signed an ID token for this client and this login, and
@@ -525,10 +534,11 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 	if _, err := claims.checkTimes(time.Now()); err != nil {
 		return nil, err
 	}
-	isOurs := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId) &&
-		claims.value("nonce") == nonce
+
+	isForThisClient := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId)
+	isForThisLogin := isForThisClient && claims.value("nonce") == nonce
 	isForOtherClient := slices.ContainsFunc(claims.values("azp"), func(azp string) bool { return azp != "" && azp != i.ClientId })
-	if !isOurs || isForOtherClient || claims.value("sub") == "" {
+	if !isForThisLogin || isForOtherClient || claims.value("sub") == "" {
 		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
 	}
 	return claims, nil
@@ -542,7 +552,10 @@ func (c tokenClaims) mergeUserinfo(userinfo tokenClaims) {
 	}
 	sameEmail := c["email"] == nil || lowerASCII(c.value("email")) == lowerASCII(userinfo.value("email"))
 	for name, value := range userinfo {
-		if c[name] == nil && (name != "email_verified" || sameEmail) {
+		if name == "email_verified" && !sameEmail {
+			continue
+		}
+		if c[name] == nil {
 			c[name] = value
 		}
 	}
@@ -563,7 +576,8 @@ func (i issuerConfig) loginTTL() time.Duration {
 
 // validateLogin is the part of validate that checks the SSO settings.
 func (i issuerConfig) validateLogin(path string) error {
-	if i.ClientId == "" && (i.ClientSecret != "" || i.Scopes != nil || i.Lasts != "") {
+	hasLoginSettings := i.ClientSecret != "" || i.Scopes != nil || i.Lasts != ""
+	if i.ClientId == "" && hasLoginSettings {
 		return fmt.Errorf("%s.ClientId: missing; ClientSecret, Scopes and Lasts require it", path)
 	}
 	if i.ClientId != "" && !isHTTPURL(i.Url) {

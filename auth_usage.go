@@ -38,7 +38,9 @@ const (
 
 // markRouteRead marks the namespace in the path, if the response will carry its values.
 func (c *request) markRouteRead() {
-	if c.route.exposes == pathValues && !c.query.Has("omit-values") || c.route.exposes == dryRunValues && c.query.Has("dry-run") {
+	readsValues := c.route.exposes == pathValues && !c.query.Has("omit-values")
+	previewsValues := c.route.exposes == dryRunValues && c.query.Has("dry-run")
+	if readsValues || previewsValues {
 		c.markRead(c.ns)
 	}
 }
@@ -72,7 +74,8 @@ func (s *server) mayHaveExisted(ns string) bool {
 
 // logsRead reports whether Audit.LogReads asks for a log line about a response with this status.
 func (c *request) logsRead(status int) bool {
-	return c.s.cfg.Audit.LogReads && len(c.read) > 0 && status/100 == 2 && !c.unchanged
+	hasNewContent := status/100 == 2 && !c.unchanged
+	return c.s.cfg.Audit.LogReads && len(c.read) > 0 && hasNewContent
 }
 
 // loggedNamespaces returns what Audit.LogReads adds to the log line of a response with this status:
@@ -168,7 +171,11 @@ func (u *usageLog) record(who caller, namespaces []string, existed func(ns strin
 		name := cmp.Or(k.Name, k.Principal)
 		for _, ns := range namespaces {
 			isAllowed := k.User != nil || k.caller.can(reader, ns)
-			if isAllowed && (u.reads[name][readKey{who.principal, ns}] != nil || existed(ns)) {
+			if !isAllowed {
+				continue
+			}
+			hasRecord := u.reads[name][readKey{who.principal, ns}] != nil
+			if hasRecord || existed(ns) {
 				u.add(readRecord{Namespace: ns, Principal: who.principal, FirstRead: now, LastRead: now, Source: address, APIKey: name})
 			}
 		}
@@ -301,12 +308,19 @@ func (u *usageLog) summary(q usageQuery) usageSummary {
 	if q.keys {
 		sum.LastUsed = maps.Clone(u.lastUsed)
 	}
+	if !q.reads {
+		return sum
+	}
+
 	for name, records := range u.reads {
-		if !q.reads || q.apiKey != "" && name != q.apiKey {
+		if q.apiKey != "" && name != q.apiKey {
 			continue
 		}
 		for key, r := range records {
-			if (q.namespace == "" || key.ns == q.namespace) && (q.by == "" || matchesAuthor(key.principal, q.by)) {
+			if q.namespace != "" && key.ns != q.namespace {
+				continue
+			}
+			if q.by == "" || matchesAuthor(key.principal, q.by) {
 				sum.Reads = append(sum.Reads, *r)
 			}
 		}
