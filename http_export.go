@@ -107,11 +107,18 @@ var errDocumentsBusy = errUnavailable.errorf("this node is busy with other large
 // admitBody waits for a turn if the request writes many keys or values. The turn ends with release,
 // or when the response starts, because the client may receive it slowly.
 func (c *request) admitBody() (release func(), err error) {
-	isBulk := c.route.method != http.MethodGet && (c.route.pattern == "/api/v1/config/{ns}" || c.route.pattern == batchPath)
-	mayHaveAliases := strings.HasPrefix(strings.ToLower(c.query.Get("format")), "y") && bytes.ContainsRune(c.rawBody, '&')
-	if !isBulk || countBytes(c.rawBody, ",.:?[{#-\r\n") <= smallDocument.nodes && !mayHaveAliases {
+	isBulkPath := c.route.pattern == "/api/v1/config/{ns}" || c.route.pattern == batchPath
+	if c.route.method == http.MethodGet || !isBulkPath {
 		return func() {}, nil
 	}
+
+	isYAML := strings.HasPrefix(strings.ToLower(c.query.Get("format")), "y")
+	mayHaveAliases := isYAML && bytes.ContainsRune(c.rawBody, '&')
+	hasFewNodes := countBytes(c.rawBody, ",.:?[{#-\r\n") <= smallDocument.nodes
+	if hasFewNodes && !mayHaveAliases {
+		return func() {}, nil
+	}
+
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
 	c.beforeSend, err = c.s.documents.takeTurn(ctx)

@@ -72,6 +72,7 @@ func (s *server) notReadyReason(r readiness) string {
 		waitReason = *reason
 	}
 	conflict := n.histories.anyConflict()
+	isCutOff := func() bool { return r.LeaderID == "" || n.readIndex.isTooStale() }
 	switch {
 	case s.stage.Load() != serving:
 		return "shutting down"
@@ -81,7 +82,7 @@ func (s *server) notReadyReason(r readiness) string {
 		return cmp.Or(waitReason, "starting")
 	case n.oldCluster.blockReason() != "":
 		return n.oldCluster.blockReason()
-	case conflict != nil && (r.LeaderID == "" || n.readIndex.isTooStale()):
+	case conflict != nil && isCutOff():
 		return conflict.Error()
 	case n.members.removed.Load():
 		return "this node was removed from the cluster; stop it, or start it with -join and a new data directory and add it again"
@@ -265,7 +266,8 @@ func (c *request) observe(err error) {
 	if !c.untimed {
 		series.seconds.Update(took.Seconds())
 	}
-	if err != nil && c.isWrite() && !c.isCheckIn() && asProblem(err).kind.outcome == "unknown" {
+	isFailedWrite := err != nil && c.isWrite() && !c.isCheckIn()
+	if isFailedWrite && asProblem(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
 	if c.caller.hasExpired && isRefusal(err) {
@@ -275,7 +277,8 @@ func (c *request) observe(err error) {
 	c.recordUse(status)
 
 	level := c.logLevel(err, took)
-	if c.logsRead(status) || status == http.StatusForbidden && c.loggedNamespaces(status) != nil {
+	logsDenial := status == http.StatusForbidden && c.loggedNamespaces(status) != nil
+	if c.logsRead(status) || logsDenial {
 		level = max(level, slog.LevelInfo)
 	}
 	c.logRequest(level, status, err)
@@ -317,18 +320,27 @@ const slowRequest = 100 * time.Millisecond
 // Unauthenticated and rejected requests drop to Debug after the first few from an address, so that
 // they cannot flood the log.
 func (c *request) logLevel(err error, took time.Duration) slog.Level {
-	if c.isCheckIn() && (err == nil || errors.Is(err, errNotLeader) || asProblem(err).kind.status > errInternal.status) {
-		return slog.LevelDebug
+	if c.isCheckIn() {
+		isRoutine := err == nil || errors.Is(err, errNotLeader) || asProblem(err).kind.status > errInternal.status
+		if isRoutine {
+			return slog.LevelDebug
+		}
 	}
-	if err == nil && !c.isWrite() && (took <= slowRequest || c.untimed) {
+	isSuccessfulRead := err == nil && !c.isWrite()
+	isSlow := took > slowRequest && !c.untimed
+	if isSuccessfulRead && !isSlow {
 		return slog.LevelDebug
 	}
 	if err != nil && asProblem(err).kind == errInternal {
 		return slog.LevelError
 	}
+
 	throttle := c.caller.principal == "" || isRefusal(err)
-	if throttle && c.s.auth.limiter.add(c.clientAddr(), logLines, 1) > maxLogLines {
-		return slog.LevelDebug
+	if throttle {
+		lines := c.s.auth.limiter.add(c.clientAddr(), logLines, 1)
+		if lines > maxLogLines {
+			return slog.LevelDebug
+		}
 	}
 	return slog.LevelInfo
 }

@@ -167,7 +167,8 @@ func (c *request) parseFileBody() (f parsedFile, err error) {
 		}
 	}
 	document, err := c.uintParam("document", 0)
-	if err != nil || document == 0 && c.query.Has("document") {
+	isExplicitZero := document == 0 && c.query.Has("document")
+	if err != nil || isExplicitZero {
 		return f, errBadRequest.errorf("document must be a number, counted from 1")
 	}
 	return parseFile(format, c.rawBody, int(min(document, math.MaxInt32)))

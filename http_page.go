@@ -164,7 +164,10 @@ const cursorFormat, cursorHeaderLen = 1, 10
 func parseCursor(s string) (cursor, error) {
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s)
 	hasNewline := strings.ContainsAny(s, "\r\n") // the decoder ignores these
-	if err != nil || hasNewline || len(b) <= cursorHeaderLen || b[0] != cursorFormat {
+	if err != nil || hasNewline {
+		return cursor{}, errInvalidCursor
+	}
+	if len(b) <= cursorHeaderLen || b[0] != cursorFormat {
 		return cursor{}, errInvalidCursor
 	}
 	nanos := binary.BigEndian.Uint64(b[2:])

@@ -95,7 +95,8 @@ func (s *server) awaitConsistency(c *request, level readLevel) (freshness, error
 
 	// Load this before the view opens. A later value could cover writes that the view lacks.
 	fresh := freshness{level, s.node.readIndex.freshAsOf.Load()}
-	if s.store.incomplete && fresh.asOf == nil && level != consistentRead {
+	isAgeUnknown := fresh.asOf == nil && level != consistentRead
+	if s.store.incomplete && isAgeUnknown {
 		return freshness{}, errStoreIncomplete
 	}
 	c.setRevision(s.store.applied().Revision)
@@ -140,7 +141,8 @@ func (c *request) checkActive() error {
 // been paused in between. The check also overrides a 304, 404 or 412, which can be just as stale.
 func (s *server) viewFresh(c *request, fresh freshness, read func(*view) error) error {
 	err := c.view(read)
-	if err != nil && err != errNotModified && asProblem(err).kind == errInternal {
+	failed := err != nil && err != errNotModified
+	if failed && asProblem(err).kind == errInternal {
 		return err
 	}
 	return cmp.Or(c.checkStaleness(fresh), err)
@@ -148,9 +150,12 @@ func (s *server) viewFresh(c *request, fresh freshness, read func(*view) error) 
 
 // checkStaleness sets Confman-Staleness-Ms, and rejects a bounded read that exceeds MaxStaleness.
 func (c *request) checkStaleness(fresh freshness) error {
-	ms, limit := fresh.stalenessMs(), int64(c.s.cfg.Cluster.MaxStaleness)
+	ms := fresh.stalenessMs()
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
-	if fresh.level == boundedRead && (ms < 0 || ms > limit) {
+
+	limit := int64(c.s.cfg.Cluster.MaxStaleness)
+	mayBeTooOld := ms < 0 || ms > limit
+	if fresh.level == boundedRead && mayBeTooOld {
 		return errStaleRead.errorf("cannot guarantee data newer than %v; the cluster may have lost quorum, or the node is overloaded. "+
 			"Use another node; over HTTP, ?stale accepts older data", time.Duration(limit)*time.Millisecond)
 	}
@@ -324,7 +329,8 @@ func (s *server) scanEntries(c *request, from string, yield func(*record) bool) 
 		if _, err := c.readNamespace(v, cond, rev); err != nil {
 			return err
 		}
-		prefix, variables := c.query.Get("prefix"), slices.Sorted(slices.Values(c.query["variable"]))
+		prefix := c.query.Get("prefix")
+		variables := slices.Sorted(slices.Values(c.query["variable"]))
 		records, err := v.entriesAt(c.ns, prefix, from, rev)
 		if err != nil {
 			return err
@@ -338,7 +344,13 @@ func (s *server) scanEntries(c *request, from string, yield func(*record) bool) 
 		}
 		for r := range records {
 			_, isWanted := slices.BinarySearch(variables, envName(r.name()))
-			if isWanted && r.name() >= from && strings.HasPrefix(r.name(), prefix) && !yield(r) {
+			if !isWanted {
+				continue
+			}
+			if r.name() < from || !strings.HasPrefix(r.name(), prefix) {
+				continue
+			}
+			if !yield(r) {
 				break
 			}
 		}

@@ -82,8 +82,14 @@ func (s *search) matches(text, prefix, key string) bool {
 		if strings.Contains(text, word) {
 			continue
 		}
-		if key == "" || !strings.Contains(settingID(prefix+strings.ToLower(key)), dotnetID(word)) &&
-			!strings.Contains(prefix+strings.ToLower(envName(key)), word) {
+		if key == "" {
+			return false
+		}
+		if strings.Contains(settingID(prefix+strings.ToLower(key)), dotnetID(word)) {
+			continue
+		}
+		variable := prefix + strings.ToLower(envName(key))
+		if !strings.Contains(variable, word) {
 			return false
 		}
 	}

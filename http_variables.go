@@ -149,7 +149,10 @@ func (v *view) mergeKeys(layers []nsRevision, from string, count int) (map[strin
 		if err != nil {
 			return nil, err
 		}
-		maps.DeleteFunc(keys, func(name, _ string) bool { return name < from || end != "" && name >= end })
+		maps.DeleteFunc(keys, func(name, _ string) bool {
+			isPastEnd := end != "" && name >= end
+			return name < from || isPastEnd
+		})
 		mergeLayer(merged, i, keys)
 		if len(merged) <= count {
 			continue

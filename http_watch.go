@@ -67,7 +67,8 @@ func (s *server) withLongPoll(watchOf func(*request) (watch, error), read handle
 		return s.longPoll(c, w.topics, timeout, func(last bool) (done bool, err error) {
 			err = read(c)
 			// If the client sent an ETag, a 404 is news: the resource was deleted.
-			unchanged := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
+			stillMissing := cond.None == nil && errors.Is(err, errNotFound)
+			unchanged := err == errNotModified || stillMissing
 			if unchanged && !last {
 				return false, nil
 			}
@@ -108,9 +109,14 @@ func (s *server) longPoll(c *request, topics []string, timeout time.Duration, tr
 		if err := c.reauthorize(); err != nil {
 			return err
 		}
-		if done, err := try(last); done || last || err != nil {
+		done, err := try(last)
+		if err != nil {
 			return err
 		}
+		if done || last {
+			return nil
+		}
+
 		c.recordUse(http.StatusNotModified) // the client may disconnect before it gets a response
 		select {
 		case <-changed:
