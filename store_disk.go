@@ -312,9 +312,12 @@ func isDirLocked(dir string) bool {
 // namespace, which would be misleading here.
 func describeLockHolder(contents string) string {
 	pid, namespace, _ := strings.Cut(strings.TrimSpace(contents), " ")
-	samePID := pid == strconv.Itoa(os.Getpid()) // only possible in another namespace
-	if samePID || namespace != "" && namespace != pidNamespace() {
-		return "a process in another container or on the host"
+	const outsider = "a process in another container or on the host"
+	if pid == strconv.Itoa(os.Getpid()) { // only possible in another namespace
+		return outsider
+	}
+	if namespace != "" && namespace != pidNamespace() {
+		return outsider
 	}
 	return "process " + pid
 }
@@ -330,8 +333,11 @@ func createDataDir(dir string) error {
 		top = dir
 	}
 	existed := fileExists(top)
-	if err := mkdirSync(dir); err != nil || existed || filepath.IsAbs(dir) {
+	if err := mkdirSync(dir); err != nil {
 		return err
+	}
+	if existed || filepath.IsAbs(dir) {
+		return nil
 	}
 	return os.WriteFile(filepath.Join(top, gitIgnore), []byte("*\n"), 0o600)
 }
@@ -347,7 +353,8 @@ func mkdirSync(dir string) error {
 	}
 	for d := dir; d != filepath.Dir(d); d = filepath.Dir(d) {
 		err := syncDir(filepath.Dir(d))
-		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EINVAL) {
+		isUnsyncable := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL)
+		if err != nil && !isUnsyncable {
 			return err
 		}
 	}

@@ -145,7 +145,9 @@ func writeSalvagedBackup(st *store, name string) (revision uint64, _ error) {
 
 // checkOverwritesBackup returns an error if the file name holds anything but a backup.
 func checkOverwritesBackup(name string) error {
-	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() || info.Size() == 0 {
+	info, err := os.Stat(name)
+	holdsData := err == nil && info.Mode().IsRegular() && info.Size() != 0
+	if !holdsData {
 		return nil // nothing would be lost, or replaceFile refuses
 	}
 	f, err := os.Open(name)
@@ -297,8 +299,11 @@ func (r *replay) run() error {
 
 	// A snapshot from the leader supersedes a log that conflicts with it (Raft paper, figure 13).
 	var e raft.Log
-	if start == r.snapshot.Index && r.logs.GetLog(start, &e) == nil && e.Term != r.snapshot.Term {
-		last = start
+	if start == r.snapshot.Index {
+		err := r.logs.GetLog(start, &e)
+		if err == nil && e.Term != r.snapshot.Term {
+			last = start
+		}
 	}
 	if end := max(last, r.snapshot.Index); start > end { // the log may have lost even more
 		return fmt.Errorf("the Raft log ends at entry %d, but state.db has applied entry %d", end, start)
