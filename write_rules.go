@@ -69,7 +69,8 @@ func (s *server) checkRules(p *pendingWrite) error {
 	// A rule namespace is exempt from other rules, so adding or removing RULES_FOR must not let a
 	// caller evade rules that they cannot change.
 	binding := bindingRules(p.caller, cmd.NS, sets)
-	if hasRules && own == nil && len(binding) > 0 {
+	becomesRuleNamespace := hasRules && own == nil
+	if becomesRuleNamespace && len(binding) > 0 {
 		const detail = "adding %s would exempt %s from the validation rules in %s, which this API key may not change; " +
 			"use one that may"
 		return errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
@@ -105,7 +106,10 @@ func limitMessages(messages []string) []string {
 func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 	isDenied := func(name string) bool { return !c.can(admin, name) }
 	for _, set := range sets {
-		if set.covers(ns) && (isDenied(set.ns) || slices.ContainsFunc(set.targets, isDenied)) {
+		if !set.covers(ns) {
+			continue
+		}
+		if isDenied(set.ns) || slices.ContainsFunc(set.targets, isDenied) {
 			binding = append(binding, set)
 		}
 	}
@@ -216,8 +220,11 @@ func (s *server) newValues(cmd *command, all bool) (map[string]string, error) {
 // It ignores errors, because the write has already been applied.
 func (s *server) ruleNotes(ns string) []string {
 	sets, err := s.rules.current(s.store)
+	if err != nil {
+		return nil
+	}
 	set := findRuleSet(sets, ns)
-	if err != nil || set == nil || set.count == 0 {
+	if set == nil || set.count == 0 {
 		return nil
 	}
 	covered, err := inView(s.store, func(v *view) (covered []string) {
@@ -311,10 +318,15 @@ func (s *server) listRuleNamespaces(c *request) error {
 	}
 	return s.sendPage(c, fresh, p, func(v *view) error {
 		for _, set := range sets {
-			if set.ns < p.from || !set.covers(target) || !c.caller.can(reader, set.ns) {
+			isRequested := set.ns >= p.from && set.covers(target)
+			if !isRequested || !c.caller.can(reader, set.ns) {
 				continue
 			}
-			if n := v.namespace(set.ns); n.exists() && !p.add(n.Path, v.listedNamespaceJSON(n)) {
+			n := v.namespace(set.ns)
+			if !n.exists() {
+				continue
+			}
+			if !p.add(n.Path, v.listedNamespaceJSON(n)) {
 				break
 			}
 		}
