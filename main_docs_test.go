@@ -575,6 +575,17 @@ func TestWorkflows(t *testing.T) {
 	}
 }
 
+// TestCIStages checks that .ci/run by default, and the GitHub workflow, run every stage.
+func TestCIStages(t *testing.T) {
+	t.Parallel()
+	script := text(t, ".ci/run")
+	stages := found(script, `(?m)^stage_(\w+)\(\)`)
+	defaults := found(script, `(?m)^stages=\((.+)\)`)[0]
+	jobs := found(text(t, ".github/workflows/ci.yml"), `stage: \[(.+)\]`)[0]
+	same(t, "default stages", stages, found(defaults, `(\w+)`))
+	same(t, "jobs", stages, found(jobs, `(\w+)`))
+}
+
 // TestManualGitHubGrants checks that the manual's grants of write access to GitHub Actions admit a
 // push to main, and no job that someone without access to that branch can start.
 func TestManualGitHubGrants(t *testing.T) {

@@ -1,5 +1,5 @@
-# Runs .ci/run on pushes and pull requests, and before a release. Except for a release, it also runs
-# the default tests on macOS.
+# Runs the stages of .ci/run as parallel jobs, on pushes and pull requests, and before a release.
+# Except for a release, it also runs the default tests on macOS.
 name: ci
 on:
   push:
@@ -14,7 +14,11 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [test, lint, race, release, integration, compatibility, bench]
     # The script needs root on Debian. Its tests create namespaces, cgroups and loop devices.
     container:
       image: golang:1.26-bookworm
@@ -31,7 +35,7 @@ jobs:
           init-shell: none
       # The checkout belongs to the runner's user.
       - run: git config --system --add safe.directory '*'
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stage }}
   macos:
     if: github.ref_type != 'tag' # release.yml waits for every job that runs here
     runs-on: macos-latest

@@ -103,7 +103,9 @@ func run(binaries []string) error {
 	defer os.RemoveAll(dir)
 	if len(binaries) == 0 {
 		binaries = []string{filepath.Join(dir, "confman")}
-		if out, err := exec.Command("go", "build", "-C", "../..", "-o", binaries[0]).CombinedOutput(); err != nil {
+		build := exec.Command("go", "build", "-C", "../..", "-trimpath", "-buildvcs=false", "-o", binaries[0])
+		build.Env = append(os.Environ(), "CGO_ENABLED=0") // like a release
+		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("build Confman: %w\n%s", err, out)
 		}
 	}

@@ -1,6 +1,7 @@
 """Builds Confman, runs its nodes and sends requests for the scripts in this directory."""
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -28,8 +29,9 @@ def require(*programs: str) -> None:
 
 
 def build(source: Path, binary: Path, *flags: str) -> None:
-    command = ["go", "build", "-buildvcs=false", *flags, "-o", binary, "."]
-    if subprocess.run(command, cwd=source).returncode != 0:
+    """Build with the flags of the integration tests, whose results are then in the build cache."""
+    command = ["go", "build", "-trimpath", "-buildvcs=false", *flags, "-o", binary, "."]
+    if subprocess.run(command, cwd=source, env=os.environ | {"CGO_ENABLED": "0"}).returncode != 0:
         cannot_run(f"go build failed in {source}")
 
 
