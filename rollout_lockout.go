@@ -68,12 +68,17 @@ func (g *trackedGroup) noteLockOut(ring *keyRing) {
 	if silence <= memberOverdue { // a member with another credential may still have access
 		return
 	}
+
 	isValid := func(k *ringKey) bool { return g.credential.hasID(k) && !k.expired() }
 	hasValidKeys := ring.canRead(isValid, g.layers)
 	hasExpiredKey := !hasValidKeys && ring.canRead(g.credential.hasID, g.layers)
 	mayReturn := g.isUnheard && silence <= memberTimeout // perhaps with a renewed credential
-	hasExpired := hasExpiredKey || g.credential.isPastExpiry() && !mayReturn
-	mayBeRunning := !g.IsDown && (g.isUnheard || !g.isEmpty())
+	hasMissedRenewal := g.credential.isPastExpiry() && !mayReturn
+	hasExpired := hasExpiredKey || hasMissedRenewal
+
+	// A group that stopped before the expiry is only empty: no instance is left with old settings.
+	mayHaveMembers := g.isUnheard || !g.isEmpty()
+	mayBeRunning := mayHaveMembers && !g.IsDown
 	if hasExpired && mayBeRunning {
 		g.noteExpiry()
 	}

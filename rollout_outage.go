@@ -57,11 +57,15 @@ func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
 		g.firstCrashAt = now
 	}
 	g.crashedAt = now
+
 	isLoop := m.startedAt.After(g.firstCrashAt)
-	if isLoop && m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2 {
+	isSoonAfterVerdict := m.judgedFor > 0 && m.judgedFor < crashMemory.Milliseconds()/2
+	if isLoop && isSoonAfterVerdict {
 		g.Proof = max(g.Proof, m.judgedFor*3/2+2*checkInInterval.Milliseconds())
 	}
-	if g.find(isUp) != nil || isFirst && g.basis().Good == nil {
+
+	mayBeMistyped := isFirst && g.basis().Good == nil
+	if g.find(isUp) != nil || mayBeMistyped {
 		return
 	}
 	g.IsDown = true
@@ -90,20 +94,32 @@ func (g *rolloutGroup) expireCrash(now time.Time) {
 
 // isInOutage reports whether the group is down, or has failing probes and no healthy member.
 func (g *rolloutGroup) isInOutage() bool {
-	return g.IsDown || g.find(isOutOfService) != nil && g.find(isInService) == nil
+	if g.IsDown {
+		return true
+	}
+	return g.find(isOutOfService) != nil && g.find(isInService) == nil
 }
 
 // isInService reports whether a member is healthy, or was until an override and has had no verdict since.
 func isInService(m *groupMember) bool {
-	isRestarting := m.Health == healthTrying && m.Forced && m.hasStarted
-	return isHealthy(m) || isRestarting && !m.WasFailing
+	isTakingOverride := m.Health == healthTrying && m.Forced
+	if isTakingOverride {
+		return m.hasStarted && !m.WasFailing
+	}
+	return isHealthy(m)
 }
 
 // isOutOfService reports whether a member is failing, or was until a turn or an override and has had no
 // verdict since.
 func isOutOfService(m *groupMember) bool {
-	isRetrying := m.Health == healthTrying && m.WasFailing && (m.OnTrial || m.Forced || m.Outcome == trialReturning)
-	return (isFailing(m) || isRetrying) && !m.Serving
+	if m.Serving { // an object counts only while one of its workloads has no ready pod
+		return false
+	}
+	if m.Health == healthTrying {
+		hasChangedSettings := m.OnTrial || m.Forced || m.Outcome == trialReturning
+		return m.WasFailing && hasChangedSettings
+	}
+	return isFailing(m)
 }
 
 // isReportedFailing is like isFailing, but includes an object that has named a workload without a
