@@ -103,8 +103,11 @@ func (s *syncer) blockingPods(o *syncedObject) (pods []*syncedPod) {
 // -rolling has rejected. By default, the controller never replaces such a pod.
 func (w *syncedWorkload) isBlockedBy(p *syncedPod, o *syncedObject) bool {
 	isRestored := o.member != nil && o.change.rejected != ""
-	isAwaited := w.kind == kubeStatefulSet && w.replaces(p) && !p.isReady()
-	if !isRestored || !isAwaited {
+	if !isRestored || w.kind != kubeStatefulSet {
+		return false
+	}
+	isAwaited := w.replaces(p) && !p.isReady()
+	if !isAwaited {
 		return false
 	}
 	return slices.ContainsFunc(p.keptData(o, 0), func(period *dataPeriod) bool { return period.holds(o.change.data) })

@@ -223,7 +223,9 @@ func (s *syncer) take(grant objectGrant) {
 // notePassed makes the object's data what it returns to, once that is good and has had a verdict.
 func (o *syncedObject) notePassed(good revisions) {
 	m := o.member
-	if good.is(m.taken) && m.status.Health != healthTrying && !o.isWithheld() {
+	holdsGood := good.is(m.taken) && !o.isWithheld()
+	hasVerdict := m.status.Health != healthTrying
+	if holdsGood && hasVerdict {
 		m.passed = m.taken
 		m.goodLayers = slices.Clone(o.latest)
 		m.goodData = o.data
@@ -246,11 +248,15 @@ func (s *syncer) withdrawTurns(o *syncedObject) {
 	for _, w := range s.workloadsOf(o) {
 		for other := range w.applied {
 			m := other.member
-			isUnproven := m.status.OnTrial && !m.wasHealthy
-			hasRepaired := m.status.WasFailing && w.isAvailable()
-			if other == o || !isUnproven || m.goodLayers == nil || hasRepaired {
+			if other == o || m.goodLayers == nil {
 				continue
 			}
+			isUnproven := m.status.OnTrial && !m.wasHealthy
+			hasRepaired := m.status.WasFailing && w.isAvailable()
+			if !isUnproven || hasRepaired {
+				continue
+			}
+
 			s.give(other, labelledLayers{m.goodLayers, m.passed})
 			m.isTurn = false
 			s.publish(other, false)
@@ -264,7 +270,11 @@ func (s *syncer) awaitsOverride(o *syncedObject, turn revisions) bool {
 	for _, w := range s.workloadsOf(o) {
 		for other := range w.applied {
 			status := other.member.status
-			if status.Forced || w.isStartingFor(other) && slices.Max(turn) < status.Override {
+			if status.Forced { // the override has no verdict yet
+				return true
+			}
+			isEarlierWrite := slices.Max(turn) < status.Override
+			if isEarlierWrite && w.isStartingFor(other) {
 				return true
 			}
 		}
@@ -274,7 +284,11 @@ func (s *syncer) awaitsOverride(o *syncedObject, turn revisions) bool {
 
 // isStartingFor reports whether the workload's pods may yet become ready with an object's override.
 func (w *syncedWorkload) isStartingFor(o *syncedObject) bool {
-	return o.isForced && w.isUndecidedOn(o) && !w.isAvailable() && !w.isOverdueWith(o)
+	isTryingOverride := o.isForced && w.isUndecidedOn(o)
+	if !isTryingOverride {
+		return false
+	}
+	return !w.isAvailable() && !w.isOverdueWith(o)
 }
 
 // isUndecidedOn reports whether the workload has neither passed nor failed with an object's data.
@@ -293,7 +307,8 @@ func (s *syncer) prepareTrials(o *syncedObject) {
 		isGood := true
 		isStarting := false
 		for tried := range w.trial.changes {
-			isGood = isGood && (tried.member.passed.is(tried.member.taken) || tried.isWithheld())
+			holdsChange := !tried.member.passed.is(tried.member.taken) && !tried.isWithheld()
+			isGood = isGood && !holdsChange
 			isStarting = isStarting || w.isStartingFor(tried)
 		}
 		switch {
@@ -349,7 +364,8 @@ func (s *syncer) endOverride(o *syncedObject) {
 		return
 	}
 	isDelivered, _ := s.deliveryOf(o)
-	wasDelivered := o.member.isResumed && !o.isWithheld() && !s.hasStalePods(o)
+	holdsResumedOverride := o.member.isResumed && !o.isWithheld()
+	wasDelivered := holdsResumedOverride && !s.hasStalePods(o)
 	if isDelivered || wasDelivered {
 		o.isForced = false
 	}

@@ -53,7 +53,8 @@ func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
 	}
 
 	status.OnTrial = m.isTurn && !status.Running.is(m.passed)
-	status.Forced = m.status.Forced && status.Health == healthTrying && status.Tried == nil
+	hasVerdict := status.Health != healthTrying || status.Tried != nil
+	status.Forced = m.status.Forced && !hasVerdict
 	if status.Health != m.status.Health {
 		status.Since = m.uptime()
 	}
@@ -62,8 +63,11 @@ func (s *syncer) memberStatus(o *syncedObject) instanceStatus {
 
 // isUnchecked reports whether an object is next-start, or will be once its rollouts have ended.
 func (s *syncer) isUnchecked(o *syncedObject) bool {
+	if o.status.state == stateNextStart {
+		return true
+	}
 	cannotTry := func(w *syncedWorkload) bool { return !w.canTry() }
-	return o.status.state == stateNextStart || o.isForced && slices.ContainsFunc(s.workloadsOf(o), cannotTry)
+	return o.isForced && slices.ContainsFunc(s.workloadsOf(o), cannotTry)
 }
 
 // isWithheld reports whether the object holds other data than that of the settings it has been given.
@@ -158,7 +162,8 @@ func (s *syncer) isTrying(o *syncedObject) bool {
 
 // obstacleToOverride returns why the pods do not get the data of an override, or crash with it.
 func (s *syncer) obstacleToOverride(o *syncedObject) string {
-	if !o.isForced || o.isPending() || o.isWithheld() {
+	isAccepted := !o.isPending() && !o.isWithheld()
+	if !o.isForced || !isAccepted {
 		return ""
 	}
 	_, obstacle := s.deliveryOf(o)
@@ -219,14 +224,13 @@ func (w *syncedWorkload) crashWith(o *syncedObject) string {
 // hasStayedUp reports whether each started pod that a restart replaces has run an object's data for
 // -healthy, and there is one. It ignores ready pods that read none of the changed keys.
 func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
-	isUnproven := func(c *syncedContainer) bool {
-		isUp := c.State.Running != nil || c.Ready // an init container that has finished is ready
-		return !isUp || time.Since(c.run.noticed) < o.healthy
-	}
+	isUnproven := func(c *syncedContainer) bool { return !c.isUpFor(o.healthy) }
 	for _, p := range w.pods {
-		isUnaffected := p.isStale(o) && p.isReady() && !p.lacksValue(o)
-		isAwaited := w.replaces(p) && !p.isPending() && !isUnaffected
-		if !isAwaited {
+		if !w.replaces(p) || p.isPending() {
+			continue
+		}
+		servesOtherData := p.isStale(o) && p.isReady()
+		if servesOtherData && !p.lacksValue(o) { // evict leaves it to the rolling update
 			continue
 		}
 		if !p.isCurrent(o) || slices.ContainsFunc(p.containers, isUnproven) {
@@ -266,5 +270,6 @@ func (s *syncer) unhealthyWorkload(o *syncedObject) *syncedWorkload {
 // isDown reports whether the workload should have pods, and none is ready.
 func (w *syncedWorkload) isDown() bool {
 	desired, _, available := w.podCounts()
-	return desired > 0 && available == 0 && !slices.ContainsFunc(w.pods, (*syncedPod).isReady)
+	isReportedDown := desired > 0 && available == 0 // the status trails the pods
+	return isReportedDown && !slices.ContainsFunc(w.pods, (*syncedPod).isReady)
 }

@@ -75,24 +75,29 @@ func (o *syncedObject) isPending() bool { return !o.due.IsZero() }
 func (o *syncedObject) receive(index int, l layer) {
 	o.setLatest(index, l)
 	data, err := o.render(o.latest)
-	if o.isPending() || o.failures != nil || err != nil || !maps.Equal(data, o.change.data) {
-		o.due = time.Now().Add(syncQuietPeriod)
-	} else {
+	wasAccepted := !o.isPending() && o.failures == nil
+	staysValid := wasAccepted && err == nil
+	if staysValid && maps.Equal(data, o.change.data) {
 		o.markCurrent()
+	} else {
+		o.due = time.Now().Add(syncQuietPeriod)
 	}
 }
 
 // accept makes the latest settings the object's change, if they are due and valid.
 func (o *syncedObject) accept(log *syncLog) {
 	wasPending := o.isPending()
-	if time.Now().Before(o.due) || !wasPending && o.failures == nil {
+	isAccepted := !wasPending && o.failures == nil
+	if isAccepted || time.Now().Before(o.due) {
 		return
 	}
+
 	if !wasPending {
 		o.latest.decrypt() // the kubelet updates a mounted private key in place
 	}
 	data, err := o.render(o.latest)
-	o.due, o.failures = time.Time{}, nil
+	o.due = time.Time{}
+	o.failures = nil
 	switch {
 	case err != nil:
 		if wasPending {
@@ -108,7 +113,8 @@ func (o *syncedObject) accept(log *syncLog) {
 		}
 		o.warned = warnings
 		o.advance()
-		o.change, o.status = dataChange{data: data}, syncStatus{state: stateStarting}
+		o.change = dataChange{data: data}
+		o.status = syncStatus{state: stateStarting}
 	default:
 		o.markCurrent()
 	}
@@ -154,7 +160,9 @@ func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
 	if isBlind {
 		status = p.statusAfter(ctx, p.listErr, o.status)
 	}
-	if !o.change.admitted && (!isBlind || o.data == nil && !o.stored.exists()) {
+	isCreation := o.data == nil && !o.stored.exists()
+	mayAdmit := !isBlind || isCreation
+	if !o.change.admitted && mayAdmit {
 		o.change.refused = p.refusal(o, o.change.data)
 		if o.change.refused != "" {
 			status = syncStatus{stateFailed, o.change.refused}
@@ -203,7 +211,12 @@ func (s *syncer) refusal(o *syncedObject, data kubeData) string {
 		reason = cmp.Or(reason, check(w.String(), w.Spec.Template.Spec))
 	}
 	for _, p := range s.pods {
-		if !p.isLeaving() && (p.owner == nil || !p.owner.replaces(p)) {
+		if p.isLeaving() {
+			continue
+		}
+		// A pod that a restart replaces needs only the keys of its workload's template.
+		isReplaceable := p.owner != nil && p.owner.replaces(p)
+		if !isReplaceable {
 			reason = cmp.Or(reason, check("pod/"+p.Metadata.Name, p.Spec))
 		}
 	}
@@ -215,7 +228,8 @@ func (p *syncPass) replace(ctx context.Context, o *syncedObject) (err error) {
 	// A workload without a version gets the old one, so that it is restarted even if this process
 	// dies first. If that fails, so will the restart, which reports it.
 	for _, w := range p.workloads {
-		if p.listErr == nil && w.applied[o] != nil && w.Metadata.Annotations[o.versionAnnotation()] == "" {
+		lacksVersion := w.applied[o] != nil && w.Metadata.Annotations[o.versionAnnotation()] == ""
+		if p.listErr == nil && lacksVersion {
 			p.record(ctx, w, []*syncedObject{o}, w.trial)
 		}
 	}
@@ -232,7 +246,8 @@ func (p *syncPass) replace(ctx context.Context, o *syncedObject) (err error) {
 	if err != nil {
 		return err
 	}
-	o.stored, p.acted = result, time.Now()
+	o.stored = result
+	p.acted = time.Now()
 	o.history.note(result, result.date)
 	p.log.printf("%s: %s (%s)", o.object, verb, truncate(strings.Join(o.publicChanges(old.data), ", "), 200))
 	return nil
@@ -259,7 +274,8 @@ func (o *syncedObject) publicChanges(old kubeData) []string {
 
 // conclude makes the current settings the last good ones, if their rollout has succeeded.
 func (o *syncedObject) conclude() {
-	if o.change.rejected == "" && (o.status.state == stateRunning || o.status.state == stateNextStart) {
+	haveWorkloadsPassed := o.status.state == stateRunning || o.status.state == stateNextStart
+	if haveWorkloadsPassed && o.change.rejected == "" { // after a restore, they pass with earlier data
 		o.fallbacks = nil
 	}
 }
@@ -290,11 +306,10 @@ type layerError struct {
 func (spec syncSpec) render(ls layers) (kubeData, error) {
 	files := spec.delivery.files
 	for i, l := range ls {
-		hasSecret := func(f managedFile) bool { return ls[i : i+1].hasSecretFor(f) }
 		switch {
 		case l.revision() == 0 && !spec.refs[i].isPast():
 			return nil, layerError{i, fmt.Errorf("the namespace %s has been deleted", spec.refs[i])}
-		case spec.object.kind == kubeConfigMap && (files == nil && hasSecret(managedFile{}) || slices.ContainsFunc(files, hasSecret)):
+		case spec.object.kind == kubeConfigMap && spec.takesSecretFrom(ls[i:i+1]):
 			return nil, layerError{i, fmt.Errorf("%s has secrets, which a ConfigMap must not hold; use a Secret, or leave them out with -allow", spec.refs[i])}
 		}
 	}
@@ -322,6 +337,14 @@ func (spec syncSpec) render(ls layers) (kubeData, error) {
 		}
 	}
 	return data, nil
+}
+
+// takesSecretFrom reports whether the object would hold a secret of some layers.
+func (spec syncSpec) takesSecretFrom(ls layers) bool {
+	if spec.delivery.files == nil {
+		return ls.hasSecretFor(managedFile{}) // like a file without a key, it holds every setting
+	}
+	return slices.ContainsFunc(spec.delivery.files, ls.hasSecretFor)
 }
 
 // invalidReason explains an error of render, without revealing anything about the layers other than

@@ -98,7 +98,11 @@ func (h *dataHistory) settle() { h.settled = h.recent[len(h.recent)-1] }
 func (h *dataHistory) between(from, to time.Time) (periods []*dataPeriod) {
 	for i, p := range h.recent {
 		hasEnded := i+1 < len(h.recent) && !h.recent[i+1].from.After(from)
-		if !hasEnded && (periods == nil || !p.from.After(to)) {
+		if hasEnded {
+			continue
+		}
+		hasBegun := !p.from.After(to)
+		if hasBegun || periods == nil {
 			periods = append(periods, p)
 		}
 	}
@@ -247,10 +251,10 @@ func (s *syncer) observe(objects []*syncedObject) {
 		}
 		for _, p := range s.pods {
 			for _, c := range p.containers {
-				if c.run.number == 0 || c.run.read[o] != nil || p.Spec.references(o.object, c.spec) == nil {
-					continue
+				isUnobserved := c.hasStarted() && c.run.read[o] == nil
+				if isUnobserved && p.Spec.references(o.object, c.spec) != nil {
+					c.run.read[o] = p.dataAtStart(o, c.run)
 				}
-				c.run.read[o] = p.dataAtStart(o, c.run)
 			}
 		}
 	}
@@ -306,6 +310,12 @@ func (r containerRun) hasOnly(match func(*syncedObject, *dataPeriod) bool) bool 
 
 func (c *syncedContainer) hasStarted() bool { return c.run.number > 0 }
 
+// isUpFor reports whether the container started at least d ago, and has not crashed since.
+func (c *syncedContainer) isUpFor(d time.Duration) bool {
+	isUp := c.State.Running != nil || c.Ready // an init container that has finished is ready
+	return isUp && time.Since(c.run.noticed) >= d
+}
+
 func (c *syncedContainer) isReadyFor(d time.Duration) bool {
 	return c.Ready && time.Since(c.ready) >= d
 }
@@ -357,8 +367,7 @@ func (p *syncedPod) lacksValue(o *syncedObject) bool {
 // started at least minAge ago. One that has crashed reads the object again.
 func (p *syncedPod) keptData(o *syncedObject, minAge time.Duration) (periods []*dataPeriod) {
 	for _, c := range p.containers {
-		// An init container that has finished is ready.
-		if (c.State.Running != nil || c.Ready) && time.Since(c.run.noticed) >= minAge {
+		if c.isUpFor(minAge) {
 			periods = append(periods, c.run.otherData(o)...)
 		}
 	}
@@ -369,7 +378,11 @@ func (p *syncedPod) keptData(o *syncedObject, minAge time.Duration) (periods []*
 // because they belong to no workload that uses it.
 func (s *syncer) statusOfOtherPods(o *syncedObject) syncStatus {
 	for _, p := range s.pods {
-		if (p.owner == nil || p.owner.applied[o] == nil) && p.isStale(o) && !s.isOverdue(p) {
+		isInWorkload := p.owner != nil && p.owner.applied[o] != nil
+		if isInWorkload {
+			continue
+		}
+		if p.isStale(o) && !s.isOverdue(p) {
 			return syncStatus{stateNextStart, "pod/" + p.Metadata.Name + " has earlier data"}
 		}
 	}
