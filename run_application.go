@@ -124,22 +124,27 @@ func (a *application) forward(sig syscall.Signal) {
 	if isInterrupt && a.phase.isRestarting() {
 		a.stoppedWith = sig
 	}
+
+	mayBeFromKeyboard := isInterrupt && a.child.sharesGroup
 	switch {
-	case isInterrupt && a.child.sharesGroup && inForeground(): // the terminal has signalled the child too
+	case mayBeFromKeyboard && inForeground(): // the terminal has signalled the child too
 		if a.phase != phaseStopping {
-			a.phase, a.interruptTimer = phaseInterrupted, time.After(a.killTimeout)
+			a.phase = phaseInterrupted
+			a.interruptTimer = time.After(a.killTimeout)
 		}
 	case sig == a.stopSignal && isResize(sig): // it would stop the child
 	case sig == syscall.SIGTERM, sig == a.stopSignal: // the sender decides how long the child may take
 		if a.phase != phaseStopping && a.stopSignal != syscall.SIGTERM {
 			time.AfterFunc(a.killTimeout, a.noteSlowStop)
 		}
-		a.phase, a.stoppedWith = phaseStopping, sig
+		a.phase = phaseStopping
+		a.stoppedWith = sig
 		a.interruptTimer, a.killTimer = nil, nil
 		a.systemd.beginStop()
 		a.child.signal(a.stopSignal)
 	case isInterrupt: // a request to stop, however long that takes
-		a.phase, a.interruptTimer = phaseStopping, nil
+		a.phase = phaseStopping
+		a.interruptTimer = nil
 		a.child.signal(sig)
 	default:
 		a.child.signal(sig)
@@ -177,7 +182,8 @@ func (a *application) wasStoppedByUser(err error, reloadSignal syscall.Signal) b
 	fatal, _ := errors.AsType[signalError](err)
 	sig := syscall.Signal(fatal)
 	hungUp := sig == syscall.SIGHUP && reloadSignal != syscall.SIGHUP // not a failed reload
-	return hungUp || sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == a.stopSignal || slices.Contains(a.forwarded, sig)
+	askedToStop := sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == a.stopSignal
+	return hungUp || askedToStop || slices.Contains(a.forwarded, sig)
 }
 
 // stopError returns what the supervisor exits with, given that the child of a stopping application

@@ -89,11 +89,18 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 	if !allHTTPS(c.urls) { // see discoverNodes
 		return func() {}
 	}
-	given, cached := c.urls, savedLogin{}
+
+	given := c.urls
+	var cached savedLogin
 	path, pathErr := hashedCachePath("nodes", "nodes", c.identity.smallestURL())
-	if data, err := os.ReadFile(path); pathErr == nil && err == nil && json.Unmarshal(data, &cached) == nil && allHTTPS(cached.Nodes) {
-		c.urls = uniqueStrings(given, cached.Nodes)
+	data, err := os.ReadFile(path)
+	if pathErr == nil && err == nil {
+		err = json.Unmarshal(data, &cached)
+		if err == nil && allHTTPS(cached.Nodes) {
+			c.urls = uniqueStrings(given, cached.Nodes)
+		}
 	}
+
 	return func() {
 		if time.Since(cached.NodesFetched) < nodeRefreshInterval {
 			return

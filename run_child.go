@@ -309,7 +309,10 @@ func (r *reaper) awaitDescendants(c *child, timeout time.Duration, act func(pids
 	for isFirst := true; ; isFirst = false {
 		reapOrphans() // the child and the probes have been waited for
 		remaining := c.descendants(r.preexisting)
-		if remaining == nil || !isFirst && time.Since(start) > timeout {
+		if remaining == nil {
+			return nil
+		}
+		if !isFirst && time.Since(start) > timeout {
 			return remaining
 		}
 		act(remaining)

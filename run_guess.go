@@ -58,7 +58,8 @@ func newJobDetector(in *instance, notices *noticeQueue, onTerminal bool) *jobDet
 // "confman run web -- pg_dump >dump". A log is opened for appending, or also receives stderr.
 func stdoutIsOutputFile() bool {
 	stdout, err := os.Stdout.Stat()
-	if err != nil || !stdout.Mode().IsRegular() || isAppendMode(os.Stdout) {
+	isFile := err == nil && stdout.Mode().IsRegular()
+	if !isFile || isAppendMode(os.Stdout) {
 		return false
 	}
 	stderr, err := os.Stderr.Stat()

@@ -157,7 +157,10 @@ func (l layer) decryptWith(decrypt func(typedValue) typedValue) layer {
 
 	l.keys = map[string]typedValue{}
 	for key, v := range l.Entries {
-		isNeeded := key != recipientsKey && (l.delivery.dotnet || l.delivery.writes(key))
+		if key == recipientsKey {
+			continue
+		}
+		isNeeded := l.delivery.dotnet || l.delivery.writes(key)
 		if isNeeded && l.suppliesKey(key) {
 			l.keys[key] = decrypt(v)
 		}
@@ -364,7 +367,13 @@ func (a allowlist) allows(name string) bool {
 // supplies reports whether the layer has a variable and may supply it.
 func (l layer) supplies(name string) bool {
 	value, ok := l.Values[name]
-	return ok && (l.allowed == nil || l.allowed.allows(name) && !isEncrypted(value))
+	if !ok {
+		return false
+	}
+	if l.allowed == nil {
+		return true
+	}
+	return l.allowed.allows(name) && !isEncrypted(value) // -allow excludes all secrets
 }
 
 // allowsKey reports whether the list allows a key, which it does if it allows the key's variable.
@@ -374,7 +383,10 @@ func (a allowlist) allowsKey(key string) bool {
 
 // suppliesKey is like supplies for one of the layer's keys.
 func (l layer) suppliesKey(key string) bool {
-	return l.allowed == nil || l.allowed.allowsKey(key) && !isEncrypted(l.Entries[key].Value)
+	if l.allowed == nil {
+		return true
+	}
+	return l.allowed.allowsKey(key) && !isEncrypted(l.Entries[key].Value)
 }
 
 // supplied returns the variables that the layer may supply, with secrets still encrypted.
@@ -396,12 +408,14 @@ func (l layer) ignoredNotes(ref reference) (notes []string) {
 	}
 	var names, secrets []string
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		twin, hasTwin := values[envName(name)]
+		variable := envName(name)
+		twin, exists := values[variable]
+		hasTwin := exists && variable != name
 		switch {
 		case supplies(name), name == recipientsKey:
 		case allows(name):
 			secrets = append(secrets, name)
-		case hasTwin && twin == values[name] && envName(name) != name: // a key's second spelling
+		case hasTwin && twin == values[name]: // a key's second spelling
 		default:
 			names = append(names, name)
 		}
@@ -423,7 +437,9 @@ func (a allowlist) dropCollisions(values map[string]typedValue) {
 	}
 	collisions := newKeySet(maps.Keys(values)).names.collisions
 	maps.DeleteFunc(values, func(key string, _ typedValue) bool {
-		_, collides := collisions[envName(key)]
-		return collides && !a.allows(envName(key)) && !a.allows(key)
+		if _, collides := collisions[envName(key)]; !collides {
+			return false
+		}
+		return !a.allows(envName(key)) && !a.allows(key)
 	})
 }

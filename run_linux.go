@@ -113,9 +113,10 @@ func (c *child) descendants(exclude []int) (pids []int) {
 	tree := []process{{pid: os.Getpid()}}
 	for i := 0; i < len(tree); i++ {
 		parent := tree[i]
-		isSu := isIncluded(parent) && (parent.name == "su" || parent.name == "runuser")
+		isSu := parent.name == "su" || parent.name == "runuser"
+		isOwnSu := isSu && isIncluded(parent)
 		for _, p := range byParent[parent.pid] {
-			if isSu && !isIncluded(p) {
+			if isOwnSu && !isIncluded(p) {
 				c.suSessions = append(c.suSessions, p.session)
 			}
 			tree = append(tree, p)
@@ -144,7 +145,8 @@ func detachedOrphans() map[int]string {
 	names := map[int]string{}
 	session, _ := unix.Getsid(0)
 	for _, p := range processes() {
-		if p.parent == os.Getpid() && p.session != session && !p.zombie {
+		isLiveChild := p.parent == os.Getpid() && !p.zombie
+		if isLiveChild && p.session != session {
 			names[p.pid] = p.name
 		}
 	}

@@ -63,7 +63,8 @@ func (d *delivery) addFile(text string) error {
 	if file.path == "" || os.IsPathSeparator(file.path[len(file.path)-1]) {
 		return errors.New("expected the path of a file after the =")
 	}
-	if file.path == "-" || strings.HasPrefix(file.path, "/dev/std") || strings.HasPrefix(file.path, "/dev/fd/") {
+	namesDescriptor := strings.HasPrefix(file.path, "/dev/std") || strings.HasPrefix(file.path, "/dev/fd/")
+	if file.path == "-" || namesDescriptor {
 		return errors.New(`expected a regular file; to print a value, use "confman get"`)
 	}
 	if slices.ContainsFunc(d.files, func(other managedFile) bool { return other.target() == file.target() }) {
@@ -88,7 +89,9 @@ func (d delivery) needsKeys() bool { return d.files != nil || d.dotnet }
 
 // usesVariableNames reports whether keys are converted to names such as DB_HOST.
 func (d delivery) usesVariableNames() bool {
-	return !d.filesOnly && !d.dotnet || slices.ContainsFunc(d.files, func(f managedFile) bool { return f.format == formatEnv })
+	passesPlainVariables := !d.filesOnly && !d.dotnet
+	isEnvFile := func(f managedFile) bool { return f.format == formatEnv }
+	return passesPlainVariables || slices.ContainsFunc(d.files, isEnvFile)
 }
 
 // hasOwnFile reports whether a key is written with -file KEY=PATH, and so is not a variable.
@@ -115,7 +118,8 @@ type output struct {
 func (ls layers) output() output {
 	d := ls[0].delivery
 	o := output{env: ls.env(), err: ls.collision(), files: make([]map[string]typedValue, len(d.files))}
-	if o.err != nil || !d.needsKeys() && !d.expand {
+	needsEntries := d.needsKeys() || d.expand
+	if o.err != nil || !needsEntries {
 		return o
 	}
 	if slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
@@ -164,7 +168,8 @@ func (ls layers) output() output {
 // sameOutput reports whether the application receives the same from both.
 func (ls layers) sameOutput(other layers) bool {
 	a, b := ls.output(), other.output()
-	return maps.Equal(a.env, b.env) && slices.EqualFunc(a.files, b.files, maps.Equal) && fmt.Sprint(a.err) == fmt.Sprint(b.err)
+	sameValues := maps.Equal(a.env, b.env) && slices.EqualFunc(a.files, b.files, maps.Equal)
+	return sameValues && fmt.Sprint(a.err) == fmt.Sprint(b.err)
 }
 
 // warnings returns what is doubtful about the variables and files that the layers yield.
@@ -219,7 +224,8 @@ func (ls layers) keyDecryptionError(merged map[string]layerValue) error {
 func (ls layers) hasSecretFor(f managedFile) bool {
 	for _, l := range ls {
 		for key, v := range l.Entries {
-			if (f.key == "" || f.key == key) && isEncrypted(v.Value) && l.suppliesKey(key) {
+			belongsInFile := f.key == "" || f.key == key
+			if belongsInFile && isEncrypted(v.Value) && l.suppliesKey(key) {
 				return true
 			}
 		}
@@ -239,17 +245,21 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 		}
 		name = dotnetKey(name)
 		size += len(name) // each item repeats the names above it
-		switch other, taken := keyByName[name]; {
+
+		other, taken := keyByName[name]
+		aliasesUppercase := !envCaseSensitive && name != strings.ToUpper(name)
+		switch {
 		case size > maxEnvSize:
 			return fmt.Errorf("with %s, the environment exceeds the system limit of %d bytes; use -file", key, maxEnvSize)
 		case taken:
 			return fmt.Errorf("%s both map to the same variable; rename one of them, or use -file", describePair(other, key))
 		case strings.ContainsAny(name, "=\x00"):
 			return fmt.Errorf("%s has a name with = or NUL, which is invalid for a variable; rename it, or use -file", key)
-		case !envCaseSensitive && name != strings.ToUpper(name) && isProtectedVariable(strings.ToUpper(name)):
+		case aliasesUppercase && isProtectedVariable(strings.ToUpper(name)):
 			return fmt.Errorf("%s would override %s; rename it, or use -file", key, strings.ToUpper(name))
 		}
-		env[name], keyByName[name] = n.value().text(), key
+		env[name] = n.value().text()
+		keyByName[name] = key
 		return nil
 	})
 }

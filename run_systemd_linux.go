@@ -151,8 +151,11 @@ func (p *systemdProxy) relay() {
 			return
 		}
 		sender, fds := parseControlMessages(oob[:oobn])
-		if n == 0 && sender != nil && int(sender.Pid) == os.Getpid() {
-			return
+		if n == 0 {
+			isFromSelf := sender != nil && int(sender.Pid) == os.Getpid()
+			if isFromSelf {
+				return
+			}
 		}
 		if isTrustedSender(sender) {
 			p.forward(message[:n], fds)
@@ -215,7 +218,8 @@ func (p *systemdProxy) forward(message []byte, fds []int) {
 
 	// Hand the watchdog back once the new child shows a sign of life.
 	alive := slices.Contains(lines, "WATCHDOG=1") || slices.Contains(lines, "READY=1")
-	if alive && p.pinging && !p.childStarted.IsZero() {
+	isRestarting := p.childStarted.IsZero()
+	if alive && p.pinging && !isRestarting {
 		p.pinging = false
 		p.send("WATCHDOG=1")
 	}

@@ -167,7 +167,8 @@ func canPrintNotice() bool { return !term.IsTerminal(int(os.Stderr.Fd())) || isI
 // isInLineMode reports whether the terminal, if any, is in canonical mode with echo unchanged.
 func isInLineMode() bool {
 	canonical, echo := terminalMode()
-	return canonical && (echo || !initialEcho)
+	echoTurnedOff := initialEcho && !echo
+	return canonical && !echoTurnedOff
 }
 
 // initialEcho records whether echo was on at startup. Password prompts turn it off, but some
