@@ -417,7 +417,8 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 // parseServerURL parses the address of one node.
 func parseServerURL(address string) (u *url.URL, isValid bool) {
 	u, err := url.Parse(completeURL(strings.TrimRight(address, "/")))
-	if err != nil || u.Host == "" || singleSlashScheme.MatchString(address) {
+	hasHost := err == nil && u.Host != ""
+	if !hasHost || singleSlashScheme.MatchString(address) {
 		return nil, false
 	}
 	return u, u.Scheme == "http" || u.Scheme == "https"
@@ -710,8 +711,11 @@ var errKeyFile = errors.New("CONFMAN_KEY_FILE")
 
 // awaitsNewKey reports whether err may pass once the file that holds the credential is replaced.
 func (c credentials) awaitsNewKey(err error) bool {
+	if c.keyFile == "" {
+		return false
+	}
 	isRejected := errors.Is(err, errUnauthorized) || errors.Is(err, errForbidden)
-	return c.keyFile != "" && (isRejected || errors.Is(err, errKeyFile))
+	return isRejected || errors.Is(err, errKeyFile)
 }
 
 // readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in
@@ -809,11 +813,16 @@ func jwtLifetime(token string) time.Duration {
 	_, rest, _ := strings.Cut(token, ".")
 	encoded, _, _ := strings.Cut(rest, ".")
 	payload, err := base64.RawURLEncoding.DecodeString(encoded)
+	if err != nil {
+		return 0
+	}
+
 	var claims struct {
 		IssuedAt float64 `json:"iat"`
 		Expiry   float64 `json:"exp"`
 	}
-	if err != nil || json.Unmarshal(payload, &claims) != nil || claims.IssuedAt == 0 {
+	err = json.Unmarshal(payload, &claims)
+	if err != nil || claims.IssuedAt == 0 {
 		return 0
 	}
 	return time.Duration(claims.Expiry-claims.IssuedAt) * time.Second

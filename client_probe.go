@@ -25,7 +25,8 @@ func isProbeURL(target string) bool {
 // checkProbeURL returns an error if a URL can never be probed.
 func checkProbeURL(target string) error {
 	u, err := url.Parse(target)
-	if err != nil || u.Hostname() == "" || strings.HasSuffix(u.Host, ":") {
+	hasHost := err == nil && u.Hostname() != ""
+	if !hasHost || strings.HasSuffix(u.Host, ":") {
 		return errors.New("expected a URL such as http://127.0.0.1:8080/health; is a shell variable unset?")
 	}
 	if port, err := strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16); err != nil || port == 0 {
