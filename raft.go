@@ -244,8 +244,11 @@ func (n *raftNode) term() uint64 {
 // may have been deposed without knowing it.
 func (n *raftNode) isLeader() bool {
 	r := n.raft.Load()
-	return r != nil && r.State() == raft.Leader && n.leaderTerm.Load() == r.CurrentTerm() &&
-		n.oldCluster.blockReason() == ""
+	if r == nil || r.State() != raft.Leader {
+		return false
+	}
+	isReadyInTerm := n.leaderTerm.Load() == r.CurrentTerm()
+	return isReadyInTerm && n.oldCluster.blockReason() == ""
 }
 
 // needsFollower reports whether this node is a leader that cannot commit without another voter. The
@@ -445,7 +448,8 @@ func (n *raftNode) collectBatch(first *queuedCommand) (batch []*queuedCommand) {
 			batch = append(batch, p)
 			size += len(p.encoded)
 		}
-		if len(batch) == maxBatchCommands || size >= maxBatchBytes || len(n.queue) == 0 {
+		isFull := len(batch) == maxBatchCommands || size >= maxBatchBytes
+		if isFull || len(n.queue) == 0 {
 			return batch
 		}
 	}
@@ -572,7 +576,8 @@ func (n *raftNode) stepDown() error {
 // not. A leader with a nearly full disk accepts only deletes.
 func (n *raftNode) stepDownIfDiskFull(statuses map[string]nodeStatus) {
 	next, ok := n.pickSuccessor(statuses, "")
-	if !ok || !statuses[n.id].Full || statuses[next.Id].Full {
+	successorHasSpace := ok && !statuses[next.Id].Full
+	if !statuses[n.id].Full || !successorHasSpace {
 		return
 	}
 	n.log.Warn("disk nearly full; transferring leadership", "leader", next.Id)
@@ -616,9 +621,12 @@ func (n *raftNode) othersAreQuorum() bool {
 func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (best member, ok bool) {
 	for _, m := range n.members.voters() {
 		status := statuses[m.Id]
-		eligible := m.Id != n.id && !m.replica && n.isCaughtUp(status)
+		mayTakeOver := m.Id != n.id && !m.replica
+		if !mayTakeOver || !n.isCaughtUp(status) {
+			continue
+		}
 		preferred := !status.Full && m.Id != avoid
-		if eligible && (preferred || !ok) {
+		if preferred || !ok {
 			best, ok = m, true
 		}
 	}
@@ -629,7 +637,8 @@ func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (
 // rejects writes for as long as it is transferring leadership to a node that is far behind.
 func (n *raftNode) isCaughtUp(status nodeStatus) bool {
 	const maxLag = 256 // log entries
-	mayVote := status.Term > 0 && !status.Behind && !status.LogLost
+	hasStartedRaft := status.Term > 0
+	mayVote := hasStartedRaft && !status.Behind && !status.LogLost
 	return mayVote && status.Applied+maxLag >= n.store.applied().index
 }
 
@@ -701,7 +710,8 @@ func countLeaderChanges(changes *metrics.Counter) raft.FilterFn {
 	var last raft.ServerID
 	return func(o *raft.Observation) bool {
 		l, ok := o.Data.(raft.LeaderObservation)
-		if ok && l.LeaderID != "" && l.LeaderID != last {
+		hasLeader := ok && l.LeaderID != ""
+		if hasLeader && l.LeaderID != last {
 			last = l.LeaderID
 			changes.Inc()
 		}

@@ -129,7 +129,8 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 	peerBootstrapped := false
 	for _, id := range s.configured { // sorted, so that the reason is stable
 		r := s.statuses[id]
-		if r.Holds == holdsData || r.Holds == holdsFormation && s.joinOnly {
+		mustJoinFormation := r.Holds == holdsFormation && s.joinOnly
+		if r.Holds == holdsData || mustJoinFormation {
 			return joinCluster, fmt.Sprintf("the data directory is empty, but node %s has data; waiting for the leader to admit this node", id)
 		}
 		if r.Holds == holdsFormation && r.Term > 0 { // the peer has started Raft
@@ -148,8 +149,10 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 	// members.
 	allResponded := len(s.statuses) == len(s.configured)
 	quorumResponded := len(s.statuses) > len(s.configured)/2
-	quorumSuffices := !s.requireAll && !s.sawData && (s.graceExpired || peerBootstrapped)
-	if allResponded || quorumResponded && quorumSuffices {
+	needsAll := s.requireAll || s.sawData
+	mayStopWaiting := s.graceExpired || peerBootstrapped
+	quorumSuffices := quorumResponded && !needsAll && mayStopWaiting
+	if allResponded || quorumSuffices {
 		return bootstrapCluster, ""
 	}
 	if s.sawData {
@@ -205,7 +208,10 @@ func (b *bootstrapper) addNodeCommand() string {
 // be the only voter.
 func (n *raftNode) catchingUp() bool {
 	r := n.raft.Load()
-	return n.identity.file.Joined > 0 && (r == nil || r.LastIndex() < n.identity.file.Joined)
+	if n.identity.file.Joined == 0 {
+		return false
+	}
+	return r == nil || r.LastIndex() < n.identity.file.Joined
 }
 
 // enableElectionsAfterCatchUp restores the normal election timeouts once a node that joined with an

@@ -100,7 +100,8 @@ func (l *raftLog) mustDo(op, advice string, f func() error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	err := recoverTx(l.path, f)
-	if err != nil && err != raft.ErrLogNotFound && err != raftboltdb.ErrKeyNotFound {
+	isMissing := err == raft.ErrLogNotFound || err == raftboltdb.ErrKeyNotFound
+	if err != nil && !isMissing {
 		l.disk.halt(fmt.Errorf("%s %s: %w; %s", op, l.path, err, recoveryAdvice(err, advice)))
 	}
 	return err
@@ -589,8 +590,11 @@ func (f raftFiles) verify() error {
 		return f.incomplete("the Raft log begins at entry %d, but the latest snapshot ends at entry %d", first, snapshot.Index)
 	}
 	var e raft.Log
-	if last > 0 && (f.logs.GetLog(first, &e) != nil || f.logs.GetLog(last, &e) != nil) { // Raft would panic
-		return f.incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
+	if last > 0 {
+		hasBothEnds := f.logs.GetLog(first, &e) == nil && f.logs.GetLog(last, &e) == nil
+		if !hasBothEnds { // Raft would panic
+			return f.incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
+		}
 	}
 	for index := snapshot.Index + 1; index <= last; index++ {
 		if err := f.logs.GetLog(index, &e); err != nil {

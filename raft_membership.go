@@ -38,6 +38,13 @@ type member struct {
 	idOnly  bool // Raft stores only the ID; the address comes from this node's configuration file
 }
 
+// hasJoined reports whether m votes or has its address in Raft's configuration. Any other member
+// must request to join before the leader replicates to it.
+func (m member) hasJoined() bool { return m.voter || !m.idOnly }
+
+// awaitsPromotion reports whether m becomes a voter once it has caught up.
+func (m member) awaitsPromotion() bool { return !m.voter && !m.replica }
+
 func (c nodeConfig) raftAddr() string { return hostPort(c.Address, c.RaftPort) }
 
 func (m member) serverAddress() raft.ServerAddress {
@@ -149,7 +156,8 @@ func (ms *membership) voters() []member {
 // isSoleVoter reports whether this node is the only voter in its cluster.
 func (ms *membership) isSoleVoter() bool {
 	voters := ms.voters()
-	return len(voters) == 1 && voters[0].Id == ms.node.id && !ms.node.catchingUp()
+	isListedAlone := len(voters) == 1 && voters[0].Id == ms.node.id
+	return isListedAlone && !ms.node.catchingUp() // its configuration may be an old one
 }
 
 // quorumHasSpace reports whether this node and a quorum of voters have disk space for a write. A
@@ -160,7 +168,9 @@ func (ms *membership) quorumHasSpace(grows bool) bool {
 	}
 	var full []string
 	for id, status := range ms.lastStatuses() {
-		if id != ms.node.id && (status.Stuck || grows && status.Full) {
+		refusesGrowth := grows && status.Full
+		lacksSpace := status.Stuck || refusesGrowth
+		if id != ms.node.id && lacksSpace {
 			full = append(full, id)
 		}
 	}
@@ -240,7 +250,7 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		row.RaftPort = m.RaftPort
 		row.Voter = m.voter
 		row.Problems = row.evidentProblems(int64(ms.node.cfg.Cluster.MaxStaleness))
-		if row.Role == "nonvoter" && !m.voter && !m.replica {
+		if row.Role == "nonvoter" && m.awaitsPromotion() {
 			row.Problems = append(row.Problems, "not a voter yet")
 		}
 		if statuses[m.Id].LogLost {
@@ -404,7 +414,7 @@ func (ms *membership) reconcile() error {
 // reconcileMember makes at most one change to bring a member's entry in Raft's configuration in
 // line with the status that the member reports.
 func (ms *membership) reconcileMember(current member, status nodeStatus) error {
-	if status.Holds == holdsNothing || current.idOnly && !current.voter {
+	if status.Holds == holdsNothing || !current.hasJoined() {
 		return nil // the node must request to join first; see handleJoin
 	}
 
@@ -416,7 +426,7 @@ func (ms *membership) reconcileMember(current member, status nodeStatus) error {
 
 	moved := reported != current
 	demote := current.voter && current.replica
-	promote := !current.voter && !current.replica && ms.node.isCaughtUp(status)
+	promote := current.awaitsPromotion() && ms.node.isCaughtUp(status)
 	if demote && current.Id == ms.node.id {
 		return ms.node.stepDown() // the next leader demotes this node
 	}
@@ -445,9 +455,13 @@ func (ms *membership) reconcileMember(current member, status nodeStatus) error {
 // of data that it no longer has.
 func (ms *membership) promote(m member) error {
 	status, err := ms.node.peers.status(ms.node.ctx, m.Id, 0)
-	if err != nil || status.Holds == holdsNothing || status.Behind {
+	if err != nil {
 		return err
 	}
+	if status.Holds == holdsNothing || status.Behind {
+		return nil
+	}
+
 	ms.node.log.Info("promoting a node that has caught up", "member", m.Id)
 	return ms.change(raft.AddVoter, m)
 }
@@ -476,7 +490,8 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 	reported.idOnly = false
 
 	status, err := ms.node.peers.status(ctx, current.Id, 0)
-	if err == nil && status.Holds != holdsNothing && reported == current {
+	hasData := err == nil && status.Holds != holdsNothing
+	if hasData && reported == current {
 		return ms.node.store.applied().index, nil
 	}
 
@@ -559,7 +574,8 @@ func (ms *membership) removedAt(id string) (uint64, error) {
 				break
 			}
 			action := e.field("action")
-			if (action == actionNodeAdd || action == actionNodeRemove) && e.field("key") == id {
+			isMembershipEvent := action == actionNodeAdd || action == actionNodeRemove
+			if isMembershipEvent && e.field("key") == id {
 				s.removedAt = 0
 				if action == actionNodeRemove {
 					s.removedAt = e.id.Rev
@@ -596,10 +612,17 @@ func (ms *membership) renewRemovals(through uint64) error {
 	defer ms.changeMu.Unlock()
 	for _, e := range removals {
 		latest, err := ms.removedAt(e.Key)
-		if _, isMember := ms.get(e.Key); err == nil && latest == e.Revision && !isMember {
-			note := &auditNote{Action: actionNodeRemove, Subject: e.Key, Old: e.OldValue}
-			_, err = ms.node.proposeInternal(&command{Op: opNote, Note: note, Comment: "removed earlier; recorded again before a trim"})
+		if err != nil {
+			return err
 		}
+		_, isMember := ms.get(e.Key)
+		isInEffect := latest == e.Revision && !isMember
+		if !isInEffect {
+			continue
+		}
+
+		note := &auditNote{Action: actionNodeRemove, Subject: e.Key, Old: e.OldValue}
+		_, err = ms.node.proposeInternal(&command{Op: opNote, Note: note, Comment: "removed earlier; recorded again before a trim"})
 		if err != nil {
 			return err
 		}
@@ -634,7 +657,9 @@ func (ms *membership) probe(ctx context.Context, m member, isMember bool) error 
 			"and an empty data directory (%v)", m.Id, m.raftAddr(), err)
 	}
 
-	if !strings.EqualFold(status.Address, m.Address) || status.APIPort != m.ApiPort || status.RaftPort != m.RaftPort {
+	sameHost := strings.EqualFold(status.Address, m.Address)
+	samePorts := status.APIPort == m.ApiPort && status.RaftPort == m.RaftPort
+	if !sameHost || !samePorts {
 		return errConflict.errorf("node %s is configured as %s with API port %d; correct its configuration file or the request",
 			m.Id, hostPort(status.Address, status.RaftPort), status.APIPort)
 	}

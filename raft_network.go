@@ -207,8 +207,10 @@ func (nw *network) acceptHandshake(c *peerConn) (queue chan net.Conn, err error)
 // logRejected logs a failed handshake unless the cause is routine. It is rate limited so that
 // unauthenticated clients cannot flood the log.
 func (nw *network) logRejected(raw net.Conn, err error) {
-	routine := nw.ctx.Err() != nil || errors.Is(err, errRaftNotStarted) ||
-		errors.Is(err, io.EOF) || errors.Is(err, errnoConnReset)
+	isStopping := nw.ctx.Err() != nil
+	peerHungUp := errors.Is(err, io.EOF) || errors.Is(err, errnoConnReset)
+	routine := isStopping || peerHungUp || errors.Is(err, errRaftNotStarted)
+
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	if routine || time.Since(nw.lastWarning) < 10*time.Second {

@@ -157,7 +157,8 @@ func (p *peerClient) addresses(id string) (addrs []string) {
 		candidates = append(candidates, m.(member))
 	}
 	for _, m := range candidates {
-		if m.Id == id && m.Address != "" && !slices.Contains(addrs, m.raftAddr()) {
+		locatesNode := m.Id == id && m.Address != ""
+		if locatesNode && !slices.Contains(addrs, m.raftAddr()) {
 			addrs = append(addrs, m.raftAddr())
 		}
 	}
@@ -168,7 +169,8 @@ func (p *peerClient) addresses(id string) (addrs []string) {
 // configuration, because the cluster may have no quorum until the node is reachable again.
 func (p *peerClient) recordMove(from member, identity uint64) {
 	known, ok := p.identities.Load(from.Id)
-	if ok && known == identity && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
+	isSameNode := ok && known == identity
+	if isSameNode && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
 		p.moved.Store(from.Id, from)
 	}
 }

@@ -301,7 +301,8 @@ type clockReading struct {
 func (ri *readIndex) leaderTime(ctx context.Context, leader string, t time.Time) (int64, error) {
 	const maxAge = 10 * time.Second // clocks drift apart
 	reading := ri.lastClockReading.Load()
-	if reading == nil || reading.leader != leader || time.Since(reading.receivedAt) > maxAge {
+	isFromLeader := reading != nil && reading.leader == leader
+	if !isFromLeader || time.Since(reading.receivedAt) > maxAge {
 		if _, err := ri.leaderRevision(ctx, noBarrier); err != nil {
 			return 0, err
 		}

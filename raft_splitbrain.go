@@ -220,7 +220,8 @@ func (g *oldClusterGuard) recordOldLeader(leader string) {
 // atRisk reports whether this node could be a second cluster: it is the sole voter, and was either
 // restored from a backup or configured with peers.
 func (g *oldClusterGuard) atRisk() bool {
-	return (g.isRestored() || len(g.node.members.configured()) > 1) && g.node.members.isSoleVoter()
+	mayHaveOldCluster := g.isRestored() || len(g.node.members.configured()) > 1
+	return mayHaveOldCluster && g.node.members.isSoleVoter()
 }
 
 // isRestored reports whether the cluster was restored from a backup. Only a restore raises the
@@ -231,7 +232,8 @@ func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revi
 // old cluster, unless an earlier run found none. A node without a configuration file is exempt,
 // because no other node knows its cluster secret.
 func (g *oldClusterGuard) blockUntilChecked() {
-	if g.atRisk() && g.node.cfg.file != "" && !g.node.identity.file.NoOldCluster {
+	hasConfigFile := g.node.cfg.file != ""
+	if g.atRisk() && hasConfigFile && !g.node.identity.file.NoOldCluster {
 		g.reason.Store(new("checking whether a previous cluster is still running"))
 	}
 }
@@ -287,7 +289,7 @@ func (g *oldClusterGuard) monitor() error {
 func (g *oldClusterGuard) findLeader() string {
 	hasJoined := func(m member) bool {
 		listed, _ := g.node.members.get(m.Id)
-		return listed.voter || listed.Id != "" && !listed.idOnly
+		return listed.Id != "" && listed.hasJoined()
 	}
 	for _, status := range g.node.peers.statuses(g.node.ctx, slices.DeleteFunc(g.node.members.known(), hasJoined)) {
 		leader := parseMember(status.Leader).Id

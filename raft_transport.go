@@ -240,8 +240,8 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 		heartbeat := rpc.Command.(*raft.AppendEntriesRequest)
 		r := t.node.raft.Load()
 		_, leader := r.LeaderWithID()
-		fromCurrentLeader := r.State() == raft.Follower && r.CurrentTerm() == heartbeat.Term &&
-			string(leader) == string(heartbeat.ID)
+		isFollowerInTerm := r.State() == raft.Follower && r.CurrentTerm() == heartbeat.Term
+		fromCurrentLeader := isFollowerInTerm && string(leader) == string(heartbeat.ID)
 		if !fromCurrentLeader {
 			t.rpcs <- rpc
 			return
@@ -279,16 +279,17 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 	args.Entries = limitEntries(args.Entries)
 	for {
 		m, isMember := t.node.members.get(string(id))
-		hasJoined := m.voter || !m.idOnly
 		var err error
 		if conflict := t.node.histories.conflict(m.Id); conflict != nil {
 			err = peerDialError(m.Id, conflict)
-		} else if hasJoined {
+		} else if m.hasJoined() {
 			err = t.NetworkTransport.AppendEntries(id, to, args, resp)
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
-		isReplicated := err == nil && resp.Success && len(args.Entries) > 0
+
+		isAccepted := err == nil && resp.Success
+		isReplicated := isAccepted && len(args.Entries) > 0
 		if isReplicated { // Raft may commit as soon as it has the response
 			t.node.logs.awaitDurable(args.Entries[len(args.Entries)-1].Index)
 		}
@@ -302,7 +303,9 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 				t.announceCommit(ctx, id, to, notice)
 			}()
 		}
-		retry := isDialError(err) && isMember && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
+
+		memberUnreachable := isDialError(err) && isMember
+		retry := memberUnreachable && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
 		if !retry || !sleepContext(t.node.ctx, 100*time.Millisecond) {
 			return err
 		}
@@ -406,7 +409,8 @@ func (t *guardedTransport) redialing(id raft.ServerID, send func() error) error 
 	for attempt := 0; ; attempt++ {
 		err := send()
 		isOver := time.Since(start) > t.node.electionTimeout()
-		if err == nil || isDialError(err) || isOver || attempt == maxPooledConns {
+		triedNewConnection := isDialError(err) || attempt == maxPooledConns
+		if err == nil || triedNewConnection || isOver {
 			return err
 		}
 	}
