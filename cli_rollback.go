@@ -153,14 +153,15 @@ func (c *cli) undoRelease(ctx context.Context, r release, good uint64) (result w
 
 // describeRollback describes the result of undoing a release.
 func (c *cli) describeRollback(r release, result writeResult, err error) string {
+	hadNothingToUndo := result.Changed == 0 && len(result.Left) == 0
 	switch {
 	case err != nil && c.revert != nil:
 		return fmt.Sprintf("rollback failed, so the change stays until its scheduled revert: %v", err)
 	case err != nil:
 		return fmt.Sprintf(`rollback failed: %v; run "confman undo %s %d"`, err, r.ns, r.revision)
-	case result.Changed == 0 && len(result.Left) == 0 && c.revert != nil:
+	case hadNothingToUndo && c.revert != nil:
 		return "the change stays until its scheduled revert"
-	case result.Changed == 0 && len(result.Left) == 0: // the server's notes say why
+	case hadNothingToUndo: // the server's notes say why
 		return "nothing was rolled back"
 	case result.Changed == 0:
 		return "nothing was rolled back, because the keys have been modified since"
