@@ -31,7 +31,8 @@ func (s *secretSelection) add(list string) error {
 	if slices.Contains(names, "") {
 		return errors.New("a key is empty; is a shell variable unset?")
 	}
-	if selectsAll := s.enabled && s.names == nil; selectsAll || list == "true" {
+	selectsAll := s.enabled && s.names == nil
+	if selectsAll || list == "true" {
 		*s = secretSelection{enabled: true}
 	} else {
 		*s = secretSelection{enabled: true, names: append(s.names, names...)}
@@ -188,7 +189,8 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	}
 	maps.Copy(plaintexts, file.retypedSecrets(replacements))
 
-	oldList, list := file.existing[recipientsKey], strings.Join(splitRecipients(file.values[recipientsKey]), " ")
+	oldList := file.existing[recipientsKey]
+	list := strings.Join(splitRecipients(file.values[recipientsKey]), " ")
 	if list != file.values[recipientsKey] {
 		replacements[recipientsKey] = list // always stored with spaces as separators
 	}
@@ -203,12 +205,15 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		list = "" // load the stored entry, which records who last changed it
 	}
 	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
-	if err == nil && !recipients.isStored() && isInteractive() {
-		recipients, err = recipients.startingWithUser()
-	}
 	if err != nil {
 		return nil, err
 	}
+	if !recipients.isStored() && isInteractive() {
+		if recipients, err = recipients.startingWithUser(); err != nil {
+			return nil, err
+		}
+	}
+
 	encrypted, err := recipients.encryptAll(plaintexts, file.labels(recipients, plaintexts, asParsed))
 	if err != nil {
 		return nil, err
@@ -223,7 +228,11 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 func (f encryptedFile) restoreAsWritten(selected secretSelection) (asParsed map[string]string) {
 	asParsed = maps.Clone(f.values)
 	for name, v := range f.asWritten {
-		if old, ok := f.values[name]; ok && old != redactedValue && (selected.has(name) || isEncrypted(f.existing[name])) {
+		parsed, ok := f.values[name]
+		if !ok || parsed == redactedValue {
+			continue
+		}
+		if selected.has(name) || isEncrypted(f.existing[name]) {
 			f.values[name], f.types[name] = v.Value, v.Type
 		}
 	}
@@ -233,9 +242,16 @@ func (f encryptedFile) restoreAsWritten(selected secretSelection) (asParsed map[
 // retypedSecrets returns the plaintexts of the unchanged secrets to which the file gives another type.
 func (f encryptedFile) retypedSecrets(unchanged map[string]string) map[string]string {
 	plaintexts := map[string]string{}
+	if !f.retypesSecrets {
+		return plaintexts
+	}
 	for name, secret := range unchanged {
 		typ, value := f.types[name], f.values[name]
-		if f.retypesSecrets && typ != "" && value != redactedValue && typ != cmp.Or(readLabel(secret).typ, "string") {
+		if typ == "" || value == redactedValue {
+			continue
+		}
+		storedType := cmp.Or(readLabel(secret).typ, "string")
+		if typ != storedType {
 			plaintexts[name] = value
 		}
 	}
@@ -247,11 +263,15 @@ func (f encryptedFile) labels(to recipientSet, plaintexts, asParsed map[string]s
 	labels := map[string]label{}
 	for name, typ := range f.plaintextTypes(plaintexts) {
 		l := label{setAt: time.Now()}
-		if value, ok := plaintexts[name]; ok && isEncrypted(f.existing[name]) && secretEquals(f.existing[name], value) {
+		value, ok := plaintexts[name]
+		replacesSecret := ok && isEncrypted(f.existing[name])
+		if replacesSecret && secretEquals(f.existing[name], value) {
 			l = readLabel(f.existing[name]).reencrypted(to.ns, to.publicKeys()) // only its type or namespace changes
 		}
 		l.typ = typ
-		l.mustRotate = l.mustRotate || f.exposed.has(name, plaintexts[name]) || f.exposed.has(name, asParsed[name])
+		if !l.mustRotate {
+			l.mustRotate = f.exposed.has(name, value) || f.exposed.has(name, asParsed[name])
+		}
 		labels[name] = l
 	}
 	return labels
@@ -307,6 +327,8 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 				truncate(name, 100))
 		}
 	}
+
+	isSelected := func(name string) bool { return selected.has(name) && name != recipientsKey }
 	unchanged, plaintexts = map[string]string{}, map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		value, old := values[name], existing[name]
@@ -315,11 +337,11 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 			if _, err := decryptSecret(value); err == errCorruptSecret {
 				return nil, nil, fmt.Errorf("nothing was changed: %s is not a valid age ciphertext; copy it again", name)
 			}
-		case isEncrypted(old) && secretEquals(old, value) && (value == redactedValue || !readLabel(old).isForeign(ns)):
+		case keepsCiphertext(ns, old, value):
 			unchanged[name] = old
 		case value == redactedValue:
 			return nil, nil, placeholderError{ns, name}
-		case isEncrypted(old) || selected.has(name) && name != recipientsKey:
+		case isEncrypted(old) || isSelected(name):
 			plaintexts[name] = value
 			if old != "" && !isEncrypted(old) {
 				warnf("the old value of %s remains unencrypted in the history; rotate it and see \"confman redact -h\"", name)
@@ -337,6 +359,15 @@ func (e placeholderError) Error() string {
 		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.ns, shellArgs(e.name))
 }
 
+// keepsCiphertext reports whether old is a secret that can stay as it is when value is written to
+// ns. Only the placeholder keeps a secret that is labelled for another namespace.
+func keepsCiphertext(ns, old, value string) bool {
+	if !isEncrypted(old) || !secretEquals(old, value) {
+		return false
+	}
+	return value == redactedValue || !readLabel(old).isForeign(ns)
+}
+
 // secretEquals reports whether value is the redaction placeholder or the plaintext of secret. It is
 // false for a secret that the user cannot decrypt.
 func secretEquals(secret, value string) bool {
@@ -344,7 +375,10 @@ func secretEquals(secret, value string) bool {
 		return true
 	}
 	plaintext, typ, err := decryptWithType(secret)
-	return err == nil && (plaintext == value || typedValue{plaintext, typ}.text() == value)
+	if err != nil {
+		return false
+	}
+	return plaintext == value || typedValue{plaintext, typ}.text() == value
 }
 
 // warnRecipientChange warns that a new AGE_RECIPIENTS drops or adds recipients, and that it does not
@@ -374,7 +408,8 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	}
 	list := strings.Join(names, ", ")
 	revertsToPlaintext := c.revert != nil && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
-	if c.yes || !isInteractive() || revertsToPlaintext { // a secret must never revert to plaintext
+	canPrompt := !c.yes && isInteractive()
+	if !canPrompt || revertsToPlaintext { // a secret must never revert to plaintext
 		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, shellQuote(strings.Join(names, ",")))
 		return nil, nil
 	}
@@ -404,11 +439,18 @@ func (c *cli) findPasswords(ctx context.Context, file encryptedFile, ns string, 
 	lookups := 0
 	for _, name := range slices.Sorted(maps.Keys(file.values)) {
 		value, old := file.values[name], file.existing[name]
-		if value == old || isEncrypted(old) || redact(value) == redactedValue || selected.has(name) || name == recipientsKey {
+		if value == old || name == recipientsKey {
 			continue
 		}
+		willBeSecret := isEncrypted(old) || redact(value) == redactedValue || selected.has(name)
+		if willBeSecret {
+			continue
+		}
+
 		isPassword := looksLikePassword(name, value)
-		if key, isNew := file.newKeys[name]; isNew && !isPassword && value != "" && lookups < maxHistoryLookups {
+		key, isNew := file.newKeys[name]
+		needsLookup := isNew && !isPassword && value != ""
+		if needsLookup && lookups < maxHistoryLookups {
 			lookups++
 			isPassword = c.wasSecret(ctx, ns, key)
 		}
@@ -425,7 +467,10 @@ const maxHistoryLookups = 100
 // wasSecret reports whether the history shows that a key held a secret when it was deleted.
 func (c *cli) wasSecret(ctx context.Context, ns, key string) bool {
 	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1"}) {
-		return err == nil && e.OldValue != nil && isEncrypted(*e.OldValue)
+		if err != nil {
+			return false
+		}
+		return e.OldValue != nil && isEncrypted(*e.OldValue)
 	}
 	return false
 }

@@ -186,7 +186,8 @@ func (r recipientSet) encryptAll(values map[string]string, labels map[string]lab
 // previous one. listNS is the namespace whose list the recipients come from.
 func (c *cli) warnNewRecipients(ctx context.Context, keys []string, listNS string, previous map[string]entry) error {
 	own, _ := ownPublicKeys()
-	if keys = withoutStrings(keys, own); len(keys) == 0 || len(previous) == 0 {
+	keys = withoutStrings(keys, own)
+	if len(keys) == 0 || len(previous) == 0 {
 		return nil
 	}
 	r, err := c.loadRoster(ctx)
@@ -205,7 +206,9 @@ func (c *cli) warnNewRecipients(ctx context.Context, keys []string, listNS strin
 		// Another writer may have planted the previous secret, with a label that lists their key.
 		isTrusted := l.ns == e.Namespace && r.isUser(e.UpdatedBy) && canDecrypt(e.Value)
 		for _, key := range keys {
-			if o := originOf(key); !l.has(key) || !isTrusted && !r.isUser(o.addition.Actor) {
+			o := originOf(key)
+			mayBePlanted := !isTrusted && !r.isUser(o.addition.Actor)
+			if !l.has(key) || mayBePlanted {
 				gains.add(fmt.Sprintf("%s, %s,", r.describe(key), o), name)
 			}
 		}
@@ -297,8 +300,10 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 // another namespace or revision for a write.
 func restoredAccess(w writeRequest, changes []difference) (lists, secrets []difference) {
 	for _, d := range changes {
+		isDeleted := d.To == nil
+		isFromClient := w.isBatch() || w.overrides[d.Key] != nil
 		switch {
-		case d.To == nil || w.isBatch() || w.overrides[d.Key] != nil: // deleted, or supplied by this client
+		case isDeleted || isFromClient:
 		case isEncrypted(d.To.Value):
 			secrets = append(secrets, d)
 		case isKeyList(w.ns, d.Key):
@@ -395,8 +400,10 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	}
 	keys := l.publicKeys()
 	own, _ := ownPublicKeys()
-	switch isOutsider := hasSecret && !containsAny(keys, own); {
-	case isOutsider && len(keys) > 0 && containsAll(l.Always, keys):
+	isOutsider := hasSecret && !containsAny(keys, own)
+	hasOnlyAlways := len(keys) > 0 && containsAll(l.Always, keys)
+	switch {
+	case isOutsider && hasOnlyAlways:
 		warnf(`only the public keys of "always" can decrypt the secrets of %s; you cannot, and its applications probably cannot`, w.ns)
 	case isOutsider && l.Managed:
 		var names []string
@@ -405,7 +412,10 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 		}
 		warnf("the secrets of %s are readable only by %s", w.ns, joinFirst(uniqueStrings(names), 10))
 	}
-	if list := publicKeysIn(values[recipientsKey]); l.Managed && list != nil && !slices.Equal(list, keys) {
+
+	list := publicKeysIn(values[recipientsKey])
+	wroteOtherList := list != nil && !slices.Equal(list, keys)
+	if l.Managed && wroteOtherList {
 		warnf("%s has no effect in %s, because sharing rules decide its recipients", recipientsKey, w.ns)
 	}
 	for _, key := range withoutStrings(l.Always, keys) {
