@@ -150,9 +150,13 @@ func loadCertAuthority(pair *tls.Certificate) (ca certAuthority, err error) {
 		}
 		candidates = append(candidates, key)
 	}
+
+	if !ca.cert.IsCA {
+		return ca, nil
+	}
 	for _, key := range candidates {
 		public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
-		if ca.cert.IsCA && ok && public.Equal(ca.cert.PublicKey) {
+		if ok && public.Equal(ca.cert.PublicKey) {
 			ca.key = key
 		}
 	}
