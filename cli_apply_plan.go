@@ -30,7 +30,9 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	if f.format == formatEnv {
 		p.desired, err = f.resolveVariables(keys)
 		for key, v := range p.desired {
-			if old := existing[key]; old.isNull() && (v.Value == "" || v.Value == old.Value) { // as it was exported
+			old := existing[key]
+			isAsExported := v.Value == "" || v.Value == old.Value
+			if old.isNull() && isAsExported {
 				p.desired[key] = old
 			}
 		}
@@ -97,7 +99,8 @@ func (f namespaceFile) resolveDocument(existing map[string]typedValue) (map[stri
 	values := map[string]typedValue{}
 	maps.Copy(values, f.values)
 	for _, key := range slices.Sorted(maps.Keys(existing)) {
-		old, name := existing[key], key
+		old := existing[key]
+		name := key
 		if _, isListed := f.values[key]; !isListed && f.format == formatProperties {
 			name = propertyName(strings.Split(key, "/"))
 		}
@@ -119,7 +122,9 @@ func (f namespaceFile) resolveDocument(existing map[string]typedValue) (map[stri
 			values[key] = v
 			continue
 		}
-		if isEncrypted(old.Value) || old.Type != "json" || descendants[name] == 0 {
+
+		isPlainJSON := !isEncrypted(old.Value) && old.Type == "json"
+		if !isPlainJSON || descendants[name] == 0 {
 			continue
 		}
 		leaves := f.exported(key, old) // one stored object or array is several names in the file
@@ -178,12 +183,14 @@ func (p *plan) resolveSecrets() error {
 	predecessor := predecessors(stored)
 	for _, key := range slices.Sorted(maps.Keys(p.desired)) {
 		value, old := p.desired[key].Value, p.existing[key]
-		switch isSecret := isEncrypted(old.Value); {
+		isSecret := isEncrypted(old.Value)
+		involvesSecret := isSecret || isEncrypted(value)
+		switch {
 		case value == redactedValue && isSecret:
 			p.desired[key] = old
 		case value == redactedValue:
 			p.missingSecrets = append(p.missingSecrets, key)
-		case value != old.Value && (isSecret || isEncrypted(value)):
+		case value != old.Value && involvesSecret:
 			overwritten = append(overwritten, key)
 		case !isSecret && isEncrypted(predecessor(key).Value): // another spelling of a secret
 			overwritten = append(overwritten, predecessor(key).Key)
@@ -222,13 +229,15 @@ func (p *plan) resolveOmitted(keys keySet) {
 		}
 		// HTTP_PROXY hides http_proxy from "confman get", so a .env file deletes the two together.
 		visible := keys.names.keys[envName(key)]
+		isShadowed := p.format == formatEnv && visible != key
 		_, isVisibleListed := p.desired[visible]
+		isVisibleKept := isVisibleListed || isEncrypted(p.existing[visible].Value)
 		switch {
 		case isEncrypted(p.existing[key].Value):
 			secrets = append(secrets, key)
 		case p.ns == namesNamespace && decidesRecipients(key):
 			rules = append(rules, key)
-		case p.format == formatEnv && visible != key && (isVisibleListed || isEncrypted(p.existing[visible].Value)):
+		case isShadowed && isVisibleKept:
 			shadowed = append(shadowed, key)
 			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %s"`, key, visible, p.ns, shellArgs(key))
 		default:
@@ -266,7 +275,8 @@ func (p plan) warnPlaintextPasswords() {
 	}
 	var names []string
 	for _, d := range p.differences {
-		if d.To != nil && d.To.Value != redactedValue && looksLikePassword(d.Key, d.To.Value) {
+		hasNewValue := d.To != nil && d.To.Value != redactedValue
+		if hasNewValue && looksLikePassword(d.Key, d.To.Value) {
 			names = append(names, d.Key)
 		}
 	}

@@ -256,5 +256,6 @@ func isTypo(a, b string) bool {
 		a, b = a[:len(a)-1], b[:len(b)-1]
 	}
 	transposed := len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
-	return len(a) <= 1 && len(b) <= 1 || transposed
+	isWithinOneByte := len(a) <= 1 && len(b) <= 1
+	return isWithinOneByte || transposed
 }

@@ -102,13 +102,20 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 	return b.String()
 }
 
+// isUpdate reports whether the key exists on both sides of the difference.
+func (d difference) isUpdate() bool { return d.From != nil && d.To != nil }
+
 // changedTypes returns both types if they differ and the values look the same, and otherwise "".
 func (d difference) changedTypes() (from, to string) {
-	if d.From == nil || d.To == nil || redact(d.From.Value) != redact(d.To.Value) {
+	looksSame := d.isUpdate() && redact(d.From.Value) == redact(d.To.Value)
+	if !looksSame {
 		return "", ""
 	}
-	from, to = typedValue{d.From.Value, d.From.Type}.plainType(), typedValue{d.To.Value, d.To.Type}.plainType()
-	if from == to || from == "" || to == "" {
+
+	from = typedValue{d.From.Value, d.From.Type}.plainType()
+	to = typedValue{d.To.Value, d.To.Type}.plainType()
+	areKnown := from != "" && to != ""
+	if !areKnown || from == to {
 		return "", ""
 	}
 	return from, to
@@ -347,9 +354,15 @@ func tableCell(text string, maxBytes int) string {
 // reports whether it did. An existing file keeps its mode, which after a checkout is typically 0644.
 func warnIfExposed(name string) bool {
 	info, err := os.Stat(name)
-	if err != nil || name == "-" || isStream(name, info) || info.Mode()&othersRead == 0 || isWindows {
+	isStoredFile := err == nil && name != "-" && !isStream(name, info)
+	if !isStoredFile {
 		return false
 	}
+	isWorldReadable := info.Mode()&othersRead != 0
+	if !isWorldReadable || isWindows {
+		return false
+	}
+
 	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
 		name, info.Mode().Perm(), shellJoin([]string{name}))
 	return true

@@ -28,10 +28,12 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 		return "-0s", "-0s", nil
 	}
 	duration, isNegative := strings.CutPrefix(words, "-")
-	if isRevision(words) || isNegative && parseAPIDuration(duration) >= 0 {
+	isAPIDuration := isNegative && parseAPIDuration(duration) >= 0
+	if isRevision(words) || isAPIDuration {
 		return words, words, nil
 	}
-	if seconds, ok := parseSeconds(strings.TrimSuffix(duration, " ago")); ok && seconds <= maxDurationSeconds {
+	seconds, isDuration := parseSeconds(strings.TrimSuffix(duration, " ago"))
+	if isDuration && seconds <= maxDurationSeconds {
 		ago := fmt.Sprintf("-%ds", seconds)
 		return ago, ago, nil
 	}
@@ -51,7 +53,9 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 // examples.
 func parseFuture(text string, now time.Time, examples string) (timeRange, error) {
 	words := futureWords(text)
-	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= maxDurationSeconds {
+	seconds, isDuration := parseSeconds(words)
+	isInRange := 0 < seconds && seconds <= maxDurationSeconds
+	if isDuration && isInRange {
 		t := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
 		return timeRange{t, t}, nil
 	}
@@ -86,7 +90,8 @@ func addCalendarDuration(now time.Time, words string) (t time.Time, ok bool) {
 	}
 	seconds, ok := parseSeconds(cmp.Or(words, "0s"))
 	tooLong := months*(366*86400/12)+float64(seconds) > maxDurationSeconds
-	if !ok || tooLong || months == 0 || months != math.Trunc(months) {
+	hasWholeMonths := months != 0 && months == math.Trunc(months)
+	if !ok || tooLong || !hasWholeMonths {
 		return t, false
 	}
 	t = now.AddDate(0, int(months), 0)
@@ -132,7 +137,8 @@ func parseDateTime(words string, now time.Time, direction int) (r timeRange, ok 
 	if match == nil || words == "" {
 		return r, false
 	}
-	day, hasClock := match[1], match[2] != ""
+	day := match[1]
+	hasClock := match[2] != ""
 	hour, _ := strconv.Atoi(match[2])
 	minute, _ := strconv.Atoi(match[3])
 	second, _ := strconv.Atoi(match[4])
@@ -159,8 +165,9 @@ func parseDateTime(words string, now time.Time, direction int) (r timeRange, ok 
 		r.begin = addDays(1)
 	case weekday >= 0:
 		days := direction
-		if hasClock && direction > 0 && !wrongSide(addDays(0)) {
-			days = 0 // later today, if the weekday matches
+		mayBeLaterToday := hasClock && direction > 0 && !wrongSide(addDays(0))
+		if mayBeLaterToday {
+			days = 0
 		}
 		for int(addDays(days).Weekday()) != weekday {
 			days += direction
