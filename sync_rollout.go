@@ -64,7 +64,7 @@ type workloadTrial struct {
 	template   string // the templateID that is tried
 	isRepair   bool   // no data has changed, so the next change begins a trial of its own
 	overtaken  bool   // someone else has changed the template since
-	failure    string // the evidence that has not led to a restore; it lasts until the pods recover
+	failure    string // the evidence that has not led to a restore; a restart or a new template clears it
 
 	progress  trialProgress // since the last restart
 	corrected []*dataPeriod // the periods whose stale pods have had a restart
@@ -134,7 +134,7 @@ func (w *syncedWorkload) ignorePastStarts() {
 }
 
 // judge looks for evidence against the changes that a workload has on trial. It sends no
-// request: it only chooses the data of the objects, which the same pass then writes.
+// request: it records verdicts and chooses data, which syncPass.write then checks and writes.
 //
 // A verdict takes several passes. A failed pod accuses a change, and restore undoes it. The trial
 // continues with the previous data. If pods pass with that, convict confirms the rejection. If they
@@ -169,22 +169,22 @@ func (s *syncer) judge(w *syncedWorkload) {
 	// nothing about the data that a new one brings back.
 	s.convict(w)
 
-	// Act on failed pods until the data changes, or the trial has a failure that no restore can fix.
+	// Act on failed pods until the data changes, or the trial has a failure that changes none.
 	for _, p := range w.pods {
 		c := w.failedContainer(p)
 		isEvidence := c != nil && t.isTriedBy(p)
 		if !isEvidence || t.failure != "" {
 			continue
 		}
-		hasChangedData := s.handleFailure(p, c)
-		if hasChangedData {
+		hasChosenData := s.handleFailure(p, c)
+		if hasChosenData {
 			return
 		}
 	}
 }
 
-// handleFailure acts on a container that has failed in a trial, and reports whether that changes
-// the data of an object.
+// handleFailure acts on a container that has failed in a trial, and reports whether it has chosen
+// other data for an object.
 func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	w := p.owner
 	t := w.trial
@@ -203,13 +203,14 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 
 	// One sick pod among healthy ones with the same data says nothing for a change that none of
 	// them has.
-	isBystander := c.run.number == c.ignored && w.hasWitness()
+	startedBeforeRestart := c.run.number == c.ignored
+	isBystander := startedBeforeRestart && w.hasWitness()
 	if isBystander && t.hasAny((*syncedObject).isWithheld) {
 		c.excused = true
 		return false
 	}
 
-	// Nothing more is undone, and a pod still fails, so the changes that were undone are not the cause.
+	// Nothing more is undone, and a pod still fails, so undoing the accused changes has not helped.
 	if t.wasWorking && s.acquit(t, reason) {
 		return true
 	}
@@ -222,7 +223,7 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	return false
 }
 
-// failedContainer returns a container of a pod that has failed since the trial began, or nil.
+// failedContainer returns a container of a pod that has failed and is not excused, or nil.
 func (w *syncedWorkload) failedContainer(p *syncedPod) *syncedContainer {
 	for _, c := range p.containers {
 		if c.failure(w.progressDeadline()) != "" && !c.excused {
@@ -278,7 +279,8 @@ func (w *syncedWorkload) countPassed() (passed int) {
 }
 
 // hasWitness reports whether a pod has passed with the data of the trial and the current template.
-// The pods of an earlier image say nothing about a new one.
+// The pods of an earlier image say nothing about a new one. Only their number is known, so more
+// than that must have passed.
 func (w *syncedWorkload) hasWitness() bool {
 	_, updated, _ := w.podCounts()
 	outdated := max(len(w.pods), w.Status.Replicas, updated) - updated
@@ -426,7 +428,7 @@ func (s *syncer) acquit(t *workloadTrial, reason string) (found bool) {
 	for _, o := range s.objects {
 		if o.isAccused() && t.has(o) {
 			s.log.printf("%s: %s, with the previous data too; putting the latest data back", o.object, reason)
-			o.change = dataChange{data: o.change.data, verdict: verdictAcquitted}
+			o.change = dataChange{data: o.change.data, verdict: verdictAcquitted} // write admits it again
 			found = true
 		}
 	}
