@@ -412,7 +412,11 @@ func TestOverlappingReverts(t *testing.T) {
 		for _, key := range keys {
 			h := history[key]
 			v, rev := current(key), keyRevision(t, ts.st, key)
-			if len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || rev > before {
+			lastText := ""
+			if len(h) > 0 {
+				lastText = h[len(h)-1].text
+			}
+			if v != lastText || rev > before {
 				history[key] = append(h, &value{rev: rev, text: v})
 			}
 		}

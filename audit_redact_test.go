@@ -83,7 +83,8 @@ func TestRedactModel(t *testing.T) {
 					break
 				}
 				r := res.redaction
-				if r.Events > limit || want > 0 && r.Events+int(r.Remaining) != want {
+				isMiscounted := want > 0 && r.Events+int(r.Remaining) != want
+				if r.Events > limit || isMiscounted {
 					t.Fatalf("step %d: got %+v, want at most %d of %d events", step, r, limit, want)
 				}
 				want = int(r.Remaining)
@@ -117,7 +118,13 @@ func TestRedactModel(t *testing.T) {
 			r, _ := v.recordAt("app", key, past.rev)
 			return r.entry()
 		})
-		if known && (redacted[w] != errors.Is(err, errGone) || !redacted[w] && (got == nil || got.Value != values[w])) {
+		isGone := errors.Is(err, errGone)
+		hasValue := got != nil && got.Value == values[w]
+		isExpected := hasValue && !isGone
+		if redacted[w] {
+			isExpected = isGone
+		}
+		if known && !isExpected {
 			t.Fatalf("step %d: read of %v: got %+v, %v; want %q, redacted %t", step, past, got, err, values[w], redacted[w])
 		}
 	}

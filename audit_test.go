@@ -113,7 +113,10 @@ func (m *storeModel) apply(c *command) bool {
 		for _, ch := range c.Changes {
 			name := c.NS + "/" + ch.Key
 			old := m.current(name)
-			if ch.Value == nil && old == nil || ch.Value != nil && old != nil && old.Value == *ch.Value && old.Type == ch.Type {
+			staysAbsent := ch.Value == nil && old == nil
+			staysPresent := ch.Value != nil && old != nil
+			keepsValue := staysPresent && old.Value == *ch.Value && old.Type == ch.Type
+			if staysAbsent || keepsValue {
 				continue
 			}
 			e := eventDoc{Action: "config.set", Namespace: c.NS, Key: ch.Key, Type: ch.Type, Version: 1, NewValue: ch.Value}
@@ -412,7 +415,9 @@ func TestStoreModel(t *testing.T) {
 			t.Fatal(err)
 		}
 		res := out[0].([]*result)[0]
-		if ok := m.apply(c); ok != (res.err == nil) || ok && res.rev != m.rev {
+		ok := m.apply(c)
+		hasWrongRevision := ok && res.rev != m.rev
+		if ok != (res.err == nil) || hasWrongRevision {
 			t.Fatalf("step %d, %s: got %+v, want revision %d, rejected %t", step, c.Op, res, m.rev, !ok)
 		} else if ok {
 			applied[string(c.Op)]++
@@ -724,7 +729,8 @@ func TestTrim(t *testing.T) {
 		}
 		for rev := uint64(1); rev <= 27; rev++ {
 			h, ok, err := ts.st.hashAt(rev)
-			if ok != (rev >= 10) || err != nil || ok && h != hashes[rev] {
+			hasWrongHash := ok && h != hashes[rev]
+			if ok != (rev >= 10) || err != nil || hasWrongHash {
 				t.Errorf("%s: hashAt(%d): got %x, %t, %v, want %x from revision 10 on", stage, rev, h, ok, err, hashes[rev])
 			}
 		}

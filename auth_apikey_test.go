@@ -34,7 +34,8 @@ func TestAPIKeyLifecycle(t *testing.T) {
 		for _, n := range c.nodes {
 			eventually(t, waitTimeout, func() error {
 				resp := mustDo(t, "GET", n.url+"/api/v1/whoami", key, "")
-				if resp.status != want || want == http.StatusOK && !strings.Contains(string(resp.body), `"svc@keys"`) {
+				lacksPrincipal := want == http.StatusOK && !strings.Contains(string(resp.body), `"svc@keys"`)
+				if resp.status != want || lacksPrincipal {
 					return fmt.Errorf("on %s: got %v, want %d", n.id, resp, want)
 				}
 				return nil
@@ -464,7 +465,8 @@ func TestAPIKeyETag(t *testing.T) {
 	write := func(method, body string, want int, headers ...string) {
 		t.Helper()
 		a := n.request(t, method, "/api/v1/keys/ci", body, headers...)
-		if a.status != want || want == 412 && !strings.Contains(string(a.body), `"code":"api-key-changed"`) {
+		lacksCode := want == 412 && !strings.Contains(string(a.body), `"code":"api-key-changed"`)
+		if a.status != want || lacksCode {
 			t.Fatalf("%s %s %q: got %v, want %d", method, body, headers, a, want)
 		}
 	}

@@ -188,10 +188,18 @@ func TestIssuerValidation(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := c.validateIssuers()
-		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+		if !matchesErrorPrefix(err, tc.want) {
 			t.Errorf("%s: got %v, want %q", tc.issuers, err, tc.want)
 		}
 	}
+}
+
+// matchesErrorPrefix reports whether err starts with prefix. An empty prefix matches only nil.
+func matchesErrorPrefix(err error, prefix string) bool {
+	if prefix == "" {
+		return err == nil
+	}
+	return err != nil && strings.HasPrefix(err.Error(), prefix)
 }
 
 // issuerSetFor returns an issuerSet that trusts s and caches its JWKS in dir.
@@ -367,12 +375,21 @@ func TestJWKSQuirks(t *testing.T) {
 		_, tokenErr := issuers.verifyJWT(t.Context(), token)
 		_, loginErr := i.verifyIDToken(t.Context(), token, "")
 		for _, err := range []error{tokenErr, loginErr} {
-			if (err == nil) != (tc.wantErr == "") || err != nil && (errors.Is(err, errUnavailable) || !strings.Contains(asProblem(err).detail, tc.wantErr)) {
+			isExpected := err == nil
+			if tc.wantErr != "" {
+				isRefused := err != nil && !errors.Is(err, errUnavailable)
+				isExpected = isRefused && strings.Contains(asProblem(err).detail, tc.wantErr)
+			}
+			if !isExpected {
 				t.Errorf("%s: got %v, want %q", tc.name, err, tc.wantErr)
 			}
 		}
 		i.refreshJWKS(t.Context(), 0)
-		if tc.wantLog == "" && log.Len() > 0 || tc.wantLog != "" && strings.Count(log.String(), tc.wantLog) != 1 {
+		isLogExpected := log.Len() == 0
+		if tc.wantLog != "" {
+			isLogExpected = strings.Count(log.String(), tc.wantLog) == 1
+		}
+		if !isLogExpected {
 			t.Errorf("%s: got the log %q, want %q once", tc.name, log, tc.wantLog)
 		}
 		if want := !strings.HasPrefix(tc.wantErr, "cannot use"); i.isUp() != want {
@@ -397,7 +414,8 @@ func FuzzParseJWKS(f *testing.F) {
 		if err != nil || !json.Valid([]byte(key)) {
 			return
 		}
-		if len(set.keys)+len(set.skipped) != 1 || len(set.keys) == 1 && !set.keys[0].IsPublic() {
+		hasNonPublicKey := len(set.keys) == 1 && !set.keys[0].IsPublic()
+		if len(set.keys)+len(set.skipped) != 1 || hasNonPublicKey {
 			t.Errorf("%s: got %+v", key, set)
 		}
 	})

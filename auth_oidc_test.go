@@ -524,7 +524,12 @@ func TestClientAuthentication(t *testing.T) {
 		p.mu.Unlock()
 		f.setIssuer("ClientSecret", tc.secret)
 		for n := range 2 {
-			if _, msg := f.login("acme", ""); tc.secret != "wrong" && msg != "" || tc.secret == "wrong" && !strings.Contains(msg, "node's log") {
+			_, msg := f.login("acme", "")
+			isExpected := msg == ""
+			if tc.secret == "wrong" {
+				isExpected = strings.Contains(msg, "node's log")
+			}
+			if !isExpected {
 				t.Errorf("%+v, login %d: got the message %q", tc, n, msg)
 			}
 		}
@@ -627,7 +632,7 @@ func TestLoginConfigValidation(t *testing.T) {
 		c.Auth.Issuers = []issuerConfig{tc.issuer}
 		c.Cluster.Secret = tc.secret
 		err := c.validateIssuers()
-		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+		if !matchesErrorPrefix(err, tc.want) {
 			t.Errorf("%+v: got %v, want %q", tc.issuer, err, tc.want)
 		}
 	}
@@ -768,7 +773,11 @@ func TestIssuerDowngrade(t *testing.T) {
 			t.Fatal(err)
 		}
 		affectsKeys := regexp.MustCompile("keys|well-known").MatchString(fault.listed + fault.redirected)
-		if affectsKeys && !strings.Contains(string(resp.body), plainURL) || !affectsKeys && resp.status != http.StatusOK {
+		isExpected := resp.status == http.StatusOK
+		if affectsKeys {
+			isExpected = strings.Contains(string(resp.body), plainURL)
+		}
+		if !isExpected {
 			t.Errorf("%+v: a token got %v", fault, resp)
 		}
 	}

@@ -559,7 +559,8 @@ func TestKeyRingAuthenticate(t *testing.T) {
 		{header("X-API-Key", adminKey, "Authorization", "Bearer "+wrongKey), "ops@test", nil},
 	} {
 		who, err := ring.authenticate(&http.Request{Header: tc.header})
-		if !errors.Is(err, tc.err) || err == nil && who.principal != tc.who {
+		hasWrongPrincipal := err == nil && who.principal != tc.who
+		if !errors.Is(err, tc.err) || hasWrongPrincipal {
 			t.Errorf("%v: got %q, %v; want %q, %v", tc.header, who.principal, err, tc.who, tc.err)
 		}
 	}

@@ -89,7 +89,9 @@ func TestRouteExposure(t *testing.T) {
 		resp := mustDo(t, s.method, n.url+strings.NewReplacer("NS", name, "WHO", "who").Replace(s.target), key, s.body)
 		hasValue := bytes.Contains(resp.body, []byte(canary)) || bytes.Contains(resp.body, []byte(base64.StdEncoding.EncodeToString([]byte(canary))))
 		recorded := slices.ContainsFunc(n.readers(t, "apiKey="+name), func(r readerDoc) bool { return r.Namespace == name })
-		if hasValue && !recorded || recorded && marks[s.operation] == noValues {
+		isMissedRead := hasValue && !recorded
+		isSpuriousRead := recorded && marks[s.operation] == noValues
+		if isMissedRead || isSpuriousRead {
 			t.Errorf("%s %s: the response has a value: %t; it counts as a read: %t", s.method, s.target, hasValue, recorded)
 		}
 		if hasValue {

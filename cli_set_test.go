@@ -638,12 +638,14 @@ func TestConcurrentWrite(t *testing.T) {
 		code, out := s.runInTerminal(reply, strings.Fields(expand(tc.line))...)
 
 		got := n.get(t, target, key).Value
+		hasExpectedValue := got == value
 		isSet := strings.HasPrefix(tc.line, "set") && tc.value == secret
 		if isSet {
 			name, _, _ := strings.Cut(strings.Fields(tc.line)[2], "=")
 			got = n.get(t, ns, name).Value
+			hasExpectedValue = isEncrypted(got)
 		}
-		if code != tc.wantCode || isSet && !isEncrypted(got) || !isSet && got != value {
+		if code != tc.wantCode || !hasExpectedValue {
 			t.Errorf("%s, with a write to %s: got exit code %d and the value %q, want %d\n%s", tc.line, key, code, got, tc.wantCode, out)
 		}
 	}
@@ -841,7 +843,11 @@ func TestSuggestImport(t *testing.T) {
 		"":                                   "",
 	} {
 		got := suggestImport("web", []byte(input))
-		if (got == "") != (want == "") || want != "" && !strings.Contains(got, "-format "+string(want)) {
+		isExpected := got == ""
+		if want != "" {
+			isExpected = strings.Contains(got, "-format "+string(want))
+		}
+		if !isExpected {
 			t.Errorf("%q: got %q, want the format %q", input, got, want)
 		}
 	}

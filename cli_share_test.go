@@ -740,7 +740,9 @@ func (m *accessModel) intended(ns string) []string {
 func (m *accessModel) exposure(person string) string {
 	for at, e := range m.state {
 		grants := at[1] == recipientsKey || at[1] == alwaysRecipient || strings.HasPrefix(at[1], "...rule/")
-		if containsAny(m.canDecrypt(e.Value), m.keysOf(person)) || grants && containsAny(strings.Fields(e.Value), m.keysOf(person)) {
+		canDecryptNow := containsAny(m.canDecrypt(e.Value), m.keysOf(person))
+		canDecryptLater := grants && containsAny(strings.Fields(e.Value), m.keysOf(person))
+		if canDecryptNow || canDecryptLater {
 			return at[0] + "/" + at[1]
 		}
 	}
@@ -870,7 +872,9 @@ func (m *accessModel) leaks() map[[2]string]stableCode {
 			at := [2]string{ns, e.Key}
 			old := values[e.Key]
 			value := *cmp.Or(e.NewValue, new(""))
-			if e.Action != "config.set" && e.Action != "config.delete" || e.Redacted != nil && e.Redacted.NewValue {
+			changesKey := e.Action == "config.set" || e.Action == "config.delete"
+			isRedacted := e.Redacted != nil && e.Redacted.NewValue
+			if !changesKey || isRedacted {
 				continue
 			}
 			values[e.Key] = value

@@ -234,7 +234,8 @@ func TestHelpExamples(t *testing.T) {
 		cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
 		out, err := cmd.CombinedOutput()
 		differs := name == "diff" && cmd.ProcessState.ExitCode() == 1
-		if len(out) == 0 || err != nil && !differs {
+		hasFailed := err != nil && !differs
+		if len(out) == 0 || hasFailed {
 			t.Errorf("%s: %v\n%s", example, err, out)
 		}
 		s.mustRun("set", "web", "GREETING=hello") // the example may have deleted it
@@ -491,7 +492,9 @@ func TestParseExpiry(t *testing.T) {
 		at, err := parseExpiry(fmt.Sprint(n, " months"), from)
 		months := 12*(at.Year()-from.Year()) + int(at.Month()-from.Month())
 		isLastDay := at.AddDate(0, 0, 1).Day() == 1
-		if err != nil || months != n || at.Day() > from.Day() || at.Day() < from.Day() && !isLastDay {
+		isClamped := at.Day() < from.Day() && isLastDay
+		isRightDay := at.Day() == from.Day() || isClamped
+		if err != nil || months != n || !isRightDay {
 			t.Errorf("%d months from %v: got %v, %v", n, from, at, err)
 		}
 	}

@@ -501,7 +501,8 @@ func (op *clientOp) parseResponse(resp *httpResponse) error {
 	if ms == -1 && op.query == "?stale" { // staleness is unknown
 		op.staleness = time.Since(time.Time{})
 	}
-	if err != nil || op.staleness < 0 || ms != 0 && op.query == "?consistent" {
+	breaksConsistency := ms != 0 && op.query == "?consistent"
+	if err != nil || op.staleness < 0 || breaksConsistency {
 		return fmt.Errorf("invalid Confman-Staleness-Ms %q", resp.header.Get("Confman-Staleness-Ms"))
 	}
 	return nil
@@ -678,6 +679,7 @@ func (l *link) proxy(from net.Conn) {
 func (l *link) pump(from, to net.Conn, direction int) {
 	defer from.Close()
 	defer to.Close()
+	isFiltered := func(data []byte) bool { return direction == outbound && l.blockIf != nil && l.blockIf(data) }
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := from.Read(buf)
@@ -687,7 +689,7 @@ func (l *link) pump(from, to net.Conn, direction int) {
 		l.mu.Lock()
 		l.rpcs += bytes.Count(buf[:n], []byte("GET /"))
 		l.waiting[direction]++
-		for l.blocked[direction] || direction == outbound && l.blockIf != nil && l.blockIf(buf[:n]) {
+		for l.blocked[direction] || isFiltered(buf[:n]) {
 			l.changed.Wait()
 		}
 		l.waiting[direction]--

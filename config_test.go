@@ -166,7 +166,8 @@ func TestMinimalConfig(t *testing.T) {
 	} {
 		writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "10.0.1.10", tc.first, "10.0.1.11", tc.second).Replace(sampleConfig))
 		c, err = loadConfig(file, "")
-		if (err == nil) != (tc.want != "") || err == nil && c.self().Id != tc.want {
+		isWrongNode := err == nil && c.self().Id != tc.want
+		if (err == nil) != (tc.want != "") || isWrongNode {
 			t.Errorf("nodes at %s and %s: got %+v (%v), want %q", tc.first, tc.second, c, err, tc.want)
 		}
 	}
@@ -456,7 +457,8 @@ func TestConfigWarnings(t *testing.T) {
 			t.Errorf("%s: got %q, want %d warnings", tc.name, got, len(tc.want))
 		}
 		for _, w := range tc.want {
-			if !strings.Contains(got, w) || w == readable && !strings.Contains(got, "chmod o-rwx "+path) {
+			lacksRemedy := w == readable && !strings.Contains(got, "chmod o-rwx "+path)
+			if !strings.Contains(got, w) || lacksRemedy {
 				t.Errorf("%s: got %q, want %q", tc.name, got, w)
 			}
 		}

@@ -96,7 +96,8 @@ func TestExpandRandom(t *testing.T) {
 				case kind < 4 && depth < 3:
 					operator := []string{"-", ":-"}[r.IntN(2)]
 					inner, fallback := random(depth + 1)
-					if !exists || operator == ":-" && stored == "" {
+					countsAsUnset := operator == ":-" && stored == ""
+					if !exists || countsAsUnset {
 						stored = fallback
 					}
 					text, value = text+"${"+name+operator+inner+"}", value+stored

@@ -224,7 +224,8 @@ func TestColonsLoseNothing(t *testing.T) {
 		_, errBefore := file.render(values)
 		_, errAfter := file.render(written)
 		text := mustRenderDocument(t, formatJSON, written)
-		if strings.Count(text, `"v`) != len(values) || errBefore == nil && errAfter != nil {
+		breaksRendering := errBefore == nil && errAfter != nil
+		if strings.Count(text, `"v`) != len(values) || breaksRendering {
 			t.Fatalf("%v became %s: %v", values, text, errAfter)
 		}
 		for key := range written {
@@ -331,7 +332,11 @@ func TestItemOverrides(t *testing.T) {
 	r := seededRand(t)
 	var generate func(depth int) docNode
 	generate = func(depth int) docNode {
-		if depth == 0 || depth < 3 && r.IntN(3) == 0 {
+		isLeaf := depth == 0
+		if !isLeaf && depth < 3 {
+			isLeaf = r.IntN(3) == 0
+		}
+		if isLeaf {
 			return docNode{kind: kindString, text: "old"}
 		}
 		n := docNode{kind: []nodeKind{kindArray, kindObject}[r.IntN(2)]}

@@ -155,7 +155,11 @@ func checkRoundTrip(t *testing.T, f fileFormat, values map[string]typedValue) {
 	t.Helper()
 	text := mustRenderDocument(t, f, values)
 	same := func(a, b typedValue) bool {
-		return a == b || f == formatYAML && a.Type == "number" && b == typedValue{yamlFloat(a.Value), "number"}
+		if a == b {
+			return true
+		}
+		isYAMLNumber := f == formatYAML && a.Type == "number"
+		return isYAMLNumber && b == typedValue{yamlFloat(a.Value), "number"}
 	}
 	if again := mustParseDocument(t, f, text); !maps.EqualFunc(values, again, same) {
 		t.Fatalf("%s round trip (-want +got):\n%s\n%s", f, cmp.Diff(values, again), text)

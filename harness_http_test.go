@@ -197,7 +197,8 @@ func (n *node) delete(tb testing.TB, ns, key string) {
 			retried = true
 			return fmt.Errorf("DELETE %s/%s at %s: %v", ns, key, n.id, a)
 		}
-		deleted := a.status == http.StatusNoContent || retried && a.status == http.StatusNotFound
+		deletedEarlier := retried && a.status == http.StatusNotFound
+		deleted := a.status == http.StatusNoContent || deletedEarlier
 		if !deleted {
 			tb.Fatalf("DELETE %s/%s at %s: %v", ns, key, n.id, a)
 		}

@@ -453,7 +453,8 @@ func (n *node) retryUntilStatus(tb testing.TB, method, path, body string, status
 			return err
 		}
 		isFull := resp.status == http.StatusInsufficientStorage
-		if !slices.Contains(allowed, resp.status) || isFull && resp.slug() != "no-space" {
+		isWrongProblem := isFull && resp.slug() != "no-space"
+		if !slices.Contains(allowed, resp.status) || isWrongProblem {
 			tb.Fatalf("%s %s at %s: %v", method, path, n.id, resp)
 		}
 		if resp.status != status {

@@ -1180,7 +1180,9 @@ func (c *cluster) verifyAuditLogs() {
 			Hash string
 		}
 		resp := n.request(c.tb, "GET", "/api/v1/verify?stale", "")
-		if err := json.Unmarshal(resp.body, &v); err != nil || !v.OK || st.Revision > 0 && v.Hash != st.Hash {
+		err := json.Unmarshal(resp.body, &v)
+		hasWrongHash := st.Revision > 0 && v.Hash != st.Hash
+		if err != nil || !v.OK || hasWrongHash {
 			c.tb.Errorf("verify on %s: got %v, want OK with hash %s (%v)", n.id, resp, st.Hash, err)
 		}
 	}

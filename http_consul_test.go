@@ -198,7 +198,8 @@ func TestConsul(t *testing.T) {
 			if method == "GET" && (a.status == 200 || want == "") {
 				consulIndex(t, a)
 				age, err := strconv.Atoi(a.header.Get("X-Consul-LastContact"))
-				if err != nil || age < 0 || age > 0 && !strings.Contains(target, "stale") {
+				isTooStale := age > 0 && !strings.Contains(target, "stale")
+				if err != nil || age < 0 || isTooStale {
 					t.Errorf("%s: X-Consul-LastContact is %q", target, a.header.Get("X-Consul-LastContact"))
 				}
 				if a.header.Get("X-Consul-KnownLeader") != "true" {
@@ -371,7 +372,11 @@ func TestConsulAccess(t *testing.T) {
 						}
 						allowed := cells[i] == '+'
 						denied := a.status == 403 && a.header.Get("WWW-Authenticate") == ""
-						if allowed && a.status != 200 || !allowed && !denied {
+						isExpected := denied
+						if allowed {
+							isExpected = a.status == 200
+						}
+						if !isExpected {
 							t.Errorf("%s %s by %s with %s on %s: got %v, want allowed=%t",
 								method, target, caller.name, location, n.id, a, allowed)
 						}

@@ -170,7 +170,8 @@ func TestReadYourWrites(t *testing.T) {
 		}
 		exists := !strings.HasSuffix(target, "missing")
 		rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64)
-		if err != nil || rev < next || a.status != http.StatusOK && exists {
+		hasFailed := exists && a.status != http.StatusOK
+		if err != nil || rev < next || hasFailed {
 			t.Errorf("GET %s on %s: got %v at revision %d, want at least %d", target, n.id, a, rev, next)
 		}
 	}

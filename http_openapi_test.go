@@ -736,8 +736,13 @@ func errorStatuses(rt *route, name string) []int {
 // returns 403 only for a JWT or an SSO login that matches no key.
 func acceptsAnyKey(name string) bool {
 	return slices.ContainsFunc(nativeRoutes(), func(rt route) bool {
-		return strings.Replace(name, "HEAD ", "GET ", 1) == specName(&rt) &&
-			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace || rt.scope == ownSession))
+		if strings.Replace(name, "HEAD ", "GET ", 1) != specName(&rt) {
+			return false
+		}
+		if rt.role == reader {
+			return rt.scope == ownNamespaces || rt.scope == noNamespace || rt.scope == ownSession
+		}
+		return rt.role == public
 	})
 }
 
@@ -1148,7 +1153,9 @@ func targetPath(target string) string {
 // match returns the number of literal segments in p, or -1 if segs does not match p.
 func (p *specPath) match(segs []string) (literals int) {
 	last := p.segments[len(p.segments)-1]
-	if len(segs) < len(p.segments) || len(segs) > len(p.segments) && last != "{key}" {
+	isTooShort := len(segs) < len(p.segments)
+	isTooLong := len(segs) > len(p.segments) && last != "{key}"
+	if isTooShort || isTooLong {
 		return -1
 	}
 	for i, want := range p.segments {
@@ -1216,7 +1223,9 @@ func (spec *apiSpec) check(method, target string, resp *httpResponse) error {
 		}
 	}
 	n := m.seen.Add(1)
-	if n > sampleAfter && n%sampleInterval != 0 || n > maxLargeChecks && len(resp.body) > largeBody {
+	isOutsideSample := n > sampleAfter && n%sampleInterval != 0
+	isTooLarge := n > maxLargeChecks && len(resp.body) > largeBody
+	if isOutsideSample || isTooLarge {
 		return nil
 	}
 	if err := declared.checkHeaderValues(m, resp.header); err != nil {

@@ -226,7 +226,8 @@ func TestStalenessRecheckedAfterRead(t *testing.T) {
 			}
 			c.finish(err)
 			a := &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
-			if a.status != want || want == http.StatusServiceUnavailable && a.slug() != "stale-read" {
+			isWrongProblem := want == http.StatusServiceUnavailable && a.slug() != "stale-read"
+			if a.status != want || isWrongProblem {
 				t.Errorf("%s, late %v: got %v, want %d", tt.name, late, a, want)
 			}
 		}
@@ -254,7 +255,8 @@ func TestInvalidUTF8InResponse(t *testing.T) {
 		rec := httptest.NewRecorder()
 		s.handle(rec, httptest.NewRequest("GET", tc.path, nil), tc.serve)
 		isJSON := strings.Contains(rec.Header().Get("Content-Type"), "json")
-		if !strings.Contains(rec.Body.String(), "caf\uFFFD is closed") || isJSON && !json.Valid(rec.Body.Bytes()) {
+		isMalformed := isJSON && !json.Valid(rec.Body.Bytes())
+		if !strings.Contains(rec.Body.String(), "caf\uFFFD is closed") || isMalformed {
 			t.Errorf("%s: %d %q", tc.name, rec.Code, rec.Body)
 		}
 	}
@@ -838,7 +840,10 @@ func (m *matcher) resolve(want, got any) any {
 		} else if number {
 			isText = false
 		}
-		if w == "<any>" || isText && m.match(w, text) {
+		if w == "<any>" {
+			return got
+		}
+		if isText && m.match(w, text) {
 			return got
 		}
 	}

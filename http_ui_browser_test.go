@@ -302,7 +302,8 @@ func (t *tab) handleEvent(m devtoolsMessage) {
 		what = fmt.Sprint("console.", e.Type, " ", e.Args)
 	case "Network.requestWillBeSent":
 		// Chromium loads the icon of a date field from a data: URL.
-		if u, err := url.Parse(e.Request.Url); err != nil || u.Host != t.host && u.Scheme != "blob" && u.Scheme != "data" {
+		isLocal := func(u *url.URL) bool { return u.Host == t.host || u.Scheme == "blob" || u.Scheme == "data" }
+		if u, err := url.Parse(e.Request.Url); err != nil || !isLocal(u) {
 			what = "a request to " + e.Request.Url
 		}
 	}

@@ -201,7 +201,8 @@ func (m *layersModel) playWatch() {
 	time.Sleep(time.Second)
 	synctest.Wait()
 	resp := poll.response()
-	if resp.status != want || want == http.StatusNotModified && resp.header.Get("Confman-Staleness-Ms") != "1000" {
+	hasWrongStaleness := want == http.StatusNotModified && resp.header.Get("Confman-Staleness-Ms") != "1000"
+	if resp.status != want || hasWrongStaleness {
 		m.t.Fatalf("%s after the wait: got %v %v, want %d", path, resp, resp.header, want)
 	}
 }

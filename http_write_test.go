@@ -123,9 +123,11 @@ func TestConcurrentBatches(t *testing.T) {
 			writers.Go(func() {
 				a, err := do("POST", n.url+"/api/v1/batch/app", adminKey, `{"changes":{`+change+`}}`)
 				isContested := strings.Contains(change, "contested")
-				if err != nil || a.status != 200 && !(isContested && a.status == 412) {
+				isApplied := err == nil && a.status == 200
+				hasLostRace := err == nil && isContested && a.status == 412
+				if !isApplied && !hasLostRace {
 					t.Errorf("%s: got %v, %v", change, a, err)
-				} else if isContested && a.status == 200 {
+				} else if isContested && isApplied {
 					winners.Add(1)
 				}
 			})

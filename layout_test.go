@@ -169,7 +169,9 @@ func TestFamilyDependencies(t *testing.T) {
 		if declaredIn != "" && !mayUse(use.Filename, declaredIn) {
 			t.Errorf("%s may not use %s from %s; move one of them", use, id.Name, declaredIn)
 		}
-		isResolved = isResolved || use.Filename == "main.go" && isClientSide(declaredIn)
+		if use.Filename == "main.go" && isClientSide(declaredIn) {
+			isResolved = true
+		}
 	}
 	if !isResolved {
 		t.Error("found no use of the CLI in main.go, so names were not resolved")

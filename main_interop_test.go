@@ -286,7 +286,8 @@ func TestCompletion(t *testing.T) {
 			if name == "bash" && strings.HasPrefix(want, "./") { // bash completes file names itself
 				want = ""
 			}
-			if err != nil && want != "" || got != want {
+			hasFailed := err != nil && want != ""
+			if hasFailed || got != want {
 				t.Errorf("%s completes %q to %q (%v), want %q", name, tc.line, got, err, want)
 			}
 		}

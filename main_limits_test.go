@@ -81,7 +81,8 @@ func TestEnvFileLinearTime(t *testing.T) {
 		"a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
 	} {
 		settings, notes, err := parseEnvFile([]byte(strings.Repeat(part, 1<<20/len(part))))
-		if len(settings) > 2 || len(notes) > 51 || err != nil && len(asProblem(err).detail) > 10_000 {
+		hasLongError := err != nil && len(asProblem(err).detail) > 10_000
+		if len(settings) > 2 || len(notes) > 51 || hasLongError {
 			t.Errorf("%q: got %d settings, %d notes, error %.100v; want bounded output", part, len(settings), len(notes), err)
 		}
 	}

@@ -397,9 +397,11 @@ func TestOneShotFlags(t *testing.T) {
 		if code != tc.code || !regexp.MustCompile("^"+tc.stdout+"$").MatchString(stdout) {
 			t.Errorf("%s: got status %d and %q, want %d and %q", tc.args, code, stdout, tc.code, tc.stdout)
 		}
+		isNoisy := code == 0 && stderr != ""
+		lacksErrorLine := code != 0 && !strings.HasSuffix(stderr, "\n")
 		if code == 0 && strings.HasPrefix(tc.args, "-check") {
 			mustContain(t, stderr, `add "Bootstrap": "all"`)
-		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
+		} else if isNoisy || lacksErrorLine {
 			t.Errorf("%s: unexpected stderr %q", tc.args, stderr)
 		}
 		mustContain(t, stderr)

@@ -87,21 +87,26 @@ func TestLogQueue(t *testing.T) {
 				start := time.Now()
 				fmt.Fprintf(q, "line %d %s\n", len(mayBeLost), padding)
 				mayBeLost = append(mayBeLost, isAtRisk)
-				if waited := time.Since(start); waited > logPatience || waited > 0 && !q.isOrderly {
+				waited := time.Since(start)
+				hasWaitedNeedlessly := waited > 0 && !q.isOrderly
+				if waited > logPatience || hasWaitedNeedlessly {
 					t.Fatalf("a write waited for %v", waited)
 				}
 				synctest.Wait()
 			}
 			for range 6 {
 				mood := random.IntN(3)
-				reader.set(mood == 1, mood == 2)
-				count, isFlushed := random.IntN(30), random.IntN(2) == 0
+				isStalled, isBroken := mood == 1, mood == 2
+				reader.set(isStalled, isBroken)
+				count := random.IntN(30)
+				isFlushed := random.IntN(2) == 0
 				kept := 15 // lines that fit in the queue
 				if isFlushed {
 					kept = 1
 				}
 				for i := range count {
-					write(mood == 1 && i > 0 && i < count-kept || mood == 2)
+					mayOverflow := isStalled && i > 0 && i < count-kept
+					write(mayOverflow || isBroken)
 				}
 				start := time.Now()
 				if isFlushed {

@@ -111,7 +111,9 @@ func TestRaftStorage(t *testing.T) {
 		if m.from > 0 {
 			n.logs.StoreLog(&raft.Log{Index: m.from, Term: 1})
 		}
-		if err := (raftFiles{n.logs, n.snapshots}).verify(); (err == nil) != (m.want == "") || err != nil && !strings.Contains(err.Error(), m.want) {
+		err := raftFiles{n.logs, n.snapshots}.verify()
+		isWrongError := err != nil && !strings.Contains(err.Error(), m.want)
+		if (err == nil) != (m.want == "") || isWrongError {
 			t.Errorf("first entry %d, term present %t: got %v, want %q", m.from, m.term, err, m.want)
 		}
 	}

@@ -60,7 +60,11 @@ func TestCommitOutcomes(t *testing.T) {
 		{"too few results", fakeFuture{response: []*result{one}}, errOutcomeUnknown},
 	} {
 		got, err := awaitResults(m.f, 2)
-		if m.want == nil && (err != nil || !slices.Equal(got, []*result{one, two})) || m.want != nil && (got != nil || !errors.Is(err, m.want)) {
+		isExpected := err == nil && slices.Equal(got, []*result{one, two})
+		if m.want != nil {
+			isExpected = got == nil && errors.Is(err, m.want)
+		}
+		if !isExpected {
 			t.Errorf("%s: got %v, %v; want error %v", m.name, got, err, m.want)
 		}
 	}
@@ -99,7 +103,12 @@ func TestCommandDeadline(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := res[0].([]*result)[0]; (got.err != nil) != (late > 0) || got.err != nil && !errors.Is(got.err, errUnavailable) || w.st.applied().Revision != 1 {
+		got := res[0].([]*result)[0]
+		isExpected := got.err == nil
+		if late > 0 {
+			isExpected = errors.Is(got.err, errUnavailable)
+		}
+		if !isExpected || w.st.applied().Revision != 1 {
 			t.Errorf("appended %v late: got %+v at revision %d", late, got, w.st.applied().Revision)
 		}
 	}

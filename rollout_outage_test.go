@@ -352,7 +352,11 @@ func TestFailedExitIsReported(t *testing.T) {
 		}
 		eventually(t, waitTimeout, func() error {
 			items := n.rollouts(t, adminKey, "namespace="+ns).Items
-			if isDown != (len(items) == 1 && items[0].Cause == causeDown) || !isDown && len(items) > 0 {
+			isExpected := len(items) == 0
+			if isDown {
+				isExpected = len(items) == 1 && items[0].Cause == causeDown
+			}
+			if !isExpected {
 				return fmt.Errorf("after an exit with %d, got %+v", code, items)
 			}
 			return nil

@@ -566,7 +566,8 @@ func TestDurationFlags(t *testing.T) {
 			got  *time.Duration
 		}{{set, "wait", &set.wait}, {run.cli, "splay", &run.options.splay}, {run.cli, "kill", &run.options.killTimeout}} {
 			err := f.c.flags.Set(f.name, text)
-			if (err != nil) != (want == 0) || err == nil && *f.got != want {
+			hasWrongValue := err == nil && *f.got != want
+			if (err != nil) != (want == 0) || hasWrongValue {
 				t.Errorf("-%s %q = %v, %v; want %v", f.name, text, *f.got, err, want)
 			}
 		}

@@ -31,7 +31,8 @@ func (s *simulation) expose(in *simInstance, values map[string]string) {
 		}
 		in.firstRan[value] = s.now
 		isUntried := g.direct[value] && !in.status.OnTrial
-		if in.effectOf(value) == valueGood || in.isGuessing || isUntried || g.passed[value] {
+		isExempt := in.isGuessing || isUntried || g.passed[value]
+		if in.effectOf(value) == valueGood || isExempt {
 			continue
 		}
 		for _, earlier := range g.instances {
@@ -43,7 +44,8 @@ func (s *simulation) expose(in *simInstance, values map[string]string) {
 }
 
 func (s *simulation) checkSecondExposure(in, earlier *simInstance, value string) {
-	g, ranAt := in.group, earlier.firstRan[value]
+	g := in.group
+	ranAt := earlier.firstRan[value]
 	isRestarted := g.overriddenAt >= ranAt // the rollout, perhaps before the leader knew of the failure
 	switch {
 	case earlier.hasGuessed, g.direct[value], earlier.isBroken: // its failure proves nothing
@@ -54,15 +56,19 @@ func (s *simulation) checkSecondExposure(in, earlier *simInstance, value string)
 	case scopeOf(value) == in.version && g.hasPassedWith(value): // another version has; see checkTurn
 	case kindOf(value) == valueSlow: // it has passed, so the rollout continues until it crashes
 		isKnown := earlier.crashedOnAt > ranAt && s.now > earlier.crashedOnAt+simTick
-		if isKnown && !isRestarted && !earlier.hasEnded && earlier.status.Rejections == 0 && s.outages == 0 && len(g.awaited) == 1 {
+		isWitness := !earlier.hasEnded && earlier.status.Rejections == 0
+		isOnlySuspect := s.outages == 0 && len(g.awaited) == 1
+		if isKnown && !isRestarted && isWitness && isOnlySuspect {
 			s.violatef("%s takes %q after %s has crashed with it", in.name, value, earlier.name)
 		}
 	case !earlier.hasEnded:
 		s.violatef("%s takes %q after %s", in.name, value, earlier.name)
 	case earlier.next.Exit == "" && earlier.byKind[valueKiller] == value:
 		mayHavePaused := s.isFlaky || s.refusesUntil > 0 // then any write replaces the rollout
-		isReplaced := s.hasRewrites("web") || s.hasRewrites("common") || mayHavePaused && !in.target.label.is(earlier.target.label)
-		if in.startedAt < ranAt && g.losses+g.stops == 0 && !isRestarted && !isReplaced {
+		mayBeNewRollout := mayHavePaused && !in.target.label.is(earlier.target.label)
+		isReplaced := s.hasRewrites("web") || s.hasRewrites("common") || mayBeNewRollout
+		replacesNobody := in.startedAt < ranAt && g.losses+g.stops == 0
+		if replacesNobody && !isRestarted && !isReplaced {
 			s.violatef("%s, which replaces nobody, takes %q after %s was lost", in.name, value, earlier.name)
 		}
 	}
@@ -80,13 +86,16 @@ func (g *simGroup) hasPassedWith(value string) bool {
 
 // checkTurn checks that an instance may take the target that it has just been given.
 func (s *simulation) checkTurn(in *simInstance) {
-	g, target := in.group, in.target.label
+	g := in.group
+	target := in.target.label
 	in.turns[fmt.Sprint(target)]++
 	turns := in.turns[fmt.Sprint(target)]
 	if turns > 2*maxRetries+1 {
 		s.violatef("%s keeps restarting with %v", in.name, target)
 	}
-	if turns > 1 || in.status.Tried.is(target) || in.verdict != healthOK {
+
+	isRetry := turns > 1 || in.status.Tried.is(target)
+	if isRetry || in.verdict != healthOK {
 		return
 	}
 	for _, other := range g.live() {
@@ -94,7 +103,8 @@ func (s *simulation) checkTurn(in *simInstance) {
 		isHarmed := other.wasHealthy && badValueIn(in.target.env(), []*simInstance{other}) != ""
 		// One that cannot run the last good settings speaks only for the others that cannot.
 		isUnlike := other.status.Behind && !in.status.Behind && g.leader.isOpen()
-		if hasRejected && isHarmed && other != in && other.cutOffUntil == 0 && !isUnlike {
+		isConnectedPeer := other != in && other.cutOffUntil == 0
+		if hasRejected && isHarmed && isConnectedPeer && !isUnlike {
 			s.violatef("%s takes %v, which %s has rejected", in.name, target, other.name)
 		}
 	}
@@ -104,7 +114,9 @@ func (s *simulation) checkTurn(in *simInstance) {
 func (s *simulation) checkBatch(g *simGroup) {
 	down := 0
 	for _, in := range g.live() {
-		if in.isInTurn && in.status.OnTrial && s.now >= in.cutOffUntil+memberOverdue {
+		isDownForTurn := in.isInTurn && in.status.OnTrial
+		mayBeOverdue := s.now < in.cutOffUntil+memberOverdue
+		if isDownForTurn && !mayBeOverdue {
 			down++
 		}
 	}
@@ -149,13 +161,19 @@ func (s *simulation) checkOutcome(g *simGroup, w simRevision) bool {
 		if in.hasPassed[value] {
 			passed++
 		}
-		if in.hasEnded || in.values == nil || in.cutOffUntil != 0 {
+		isRunning := !in.hasEnded && in.values != nil
+		wasCutOff := in.cutOffUntil != 0
+		if !isRunning || wasCutOff {
 			continue
 		}
-		switch _, hasRun := in.firstRan[value]; {
+
+		_, hasRun := in.firstRan[value]
+		hasSurvivedOverride := g.forced[value] && in.hasStayedUp[value]
+		hasFinishedTrial := in.hasPassed[value] || hasSurvivedOverride
+		switch {
 		case !hasRun:
 			s.violatef("%q has passed, but %s has not run it", value, in.name)
-		case in.gotInTurn[value] && !in.hasPassed[value] && !(g.forced[value] && in.hasStayedUp[value]):
+		case in.gotInTurn[value] && !hasFinishedTrial:
 			s.violatef("%q has passed, but %s is still trying it", value, in.name)
 		case in.verdict == healthFailing:
 			s.violatef("%q has passed, but %s fails", value, in.name)
@@ -175,7 +193,9 @@ func (s *simulation) checkRollback(g *simGroup, r groupRecord, layer int, change
 	}
 	rejected, _ := s.reader(g.instances[0])(r.Target, r.TargetAt)
 	// The limits: two losses are a rejection, a group of one has no witness, and retries are limited.
-	isExplained := g.mayBeLostTwice() || len(g.live()) == 1 && s.outages > 0 || s.outages > maxRetries
+	isAloneInOutage := s.outages > 0 && len(g.live()) == 1
+	mayExhaustRetries := s.outages > maxRetries
+	isExplained := g.mayBeLostTwice() || isAloneInOutage || mayExhaustRetries
 	if badValueIn(rejected.env(), g.instances) == "" && !isExplained {
 		s.violatef("%s undoes a good change: %s", g.name, r.Failure.Reason)
 	}
@@ -201,7 +221,10 @@ func (s *simulation) checkRollback(g *simGroup, r groupRecord, layer int, change
 
 // mayBeLostTwice reports whether the schedule has ended instances as only a bad change should. That
 // takes more than orderly stops.
-func (g *simGroup) mayBeLostTwice() bool { return g.losses > 1 || g.losses == 1 && g.stops > 0 }
+func (g *simGroup) mayBeLostTwice() bool {
+	hasLossAndStop := g.losses == 1 && g.stops > 0
+	return g.losses > 1 || hasLossAndStop
+}
 
 // badValueIn returns one of the values that harm any of the instances, or "".
 func badValueIn(values map[string]string, instances []*simInstance) (bad string) {
@@ -215,16 +238,21 @@ func badValueIn(values map[string]string, instances []*simInstance) (bad string)
 
 // checkCalm checks that every instance runs the stored values, or that the rollout says why not.
 func (s *simulation) checkCalm(g *simGroup) {
-	r, live := g.leader, g.live()
+	r := g.leader
+	live := g.live()
 	if s.errs != nil || r == nil {
 		return
 	}
 	stored := s.layersAt(g, s.revision()).env()
 	if len(live) == 0 {
 		isStored := slices.Contains(slices.Collect(maps.Values(stored)), g.diedOf)
-		hasPassed := g.passed[g.diedOf] && (!g.forced[g.diedOf] || r.Override == 0 && g.hasPassedWith(g.diedOf))
+		hasPassed := g.passed[g.diedOf]
+		if hasPassed && g.forced[g.diedOf] { // an override makes a value good without a trial
+			hasPassed = r.Override == 0 && g.hasPassedWith(g.diedOf)
+		}
 		mayBeFixed := s.hasWritesAfter(g, g.endedIn) // no instance is left to tell
-		if isStored && !hasPassed && !mayBeFixed && !r.state.needsAttention() {
+		mustBeReported := isStored && !hasPassed && !mayBeFixed
+		if mustBeReported && !r.state.needsAttention() {
 			s.violatef("%s has died of %q, but the rollout is %s", g.name, g.diedOf, r.state)
 		}
 		return
@@ -236,17 +264,23 @@ func (s *simulation) checkCalm(g *simGroup) {
 
 	hasBroken := slices.ContainsFunc(live, func(in *simInstance) bool { return in.isBroken })
 	mayWait := r.Phase == rolloutLost || s.mayWearOut(g) || s.mayMissRepair(g)
-	mustArrive := badValueIn(stored, g.instances) == "" && !mayWait && !g.mayBeLostTwice() && !g.hasOnlyBroken() && len(live) > 1
+	isHarmless := badValueIn(stored, g.instances) == ""
+	mayStopAnyway := g.mayBeLostTwice() || g.hasOnlyBroken() || len(live) == 1
+	mustArrive := isHarmless && !mayWait && !mayStopAnyway
 	for _, in := range live {
-		switch isCurrent := maps.Equal(in.values, stored); {
-		case (!isCurrent || bad != "") && !r.state.needsAttention():
+		isCurrent := maps.Equal(in.values, stored)
+		mustBeReported := !isCurrent || bad != ""
+		switch {
+		case mustBeReported && !r.state.needsAttention():
 			s.violatef("%s runs %q and the store has %q, but the rollout is %s", in.name, in.values, stored, r.state)
 		case !isCurrent && mustArrive && !in.isBroken:
 			s.violatef("%s is stuck: %s, %s", in.name, r.state, r.reason)
 		}
 	}
+
 	isStuck := r.state == rolloutPaused && hasBroken
-	if bad != "" && !mayWait && !isStuck && !s.mayKeep(g) {
+	isRollbackDue := bad != "" && !mayWait && !isStuck
+	if isRollbackDue && !s.mayKeep(g) {
 		s.violatef("%q stays stored, and the rollout to %s is %s: %s", bad, g.name, r.state, r.reason)
 	}
 }
@@ -254,7 +288,8 @@ func (s *simulation) checkCalm(g *simGroup) {
 // mayKeep reports whether the rules keep a bad value stored, given who has written what.
 func (s *simulation) mayKeep(g *simGroup) bool {
 	runsGood := func(in *simInstance) bool { return !in.hasGuessed || !in.status.Behind }
-	if g.leader.Good == nil || s.hasBadGood(g) || !slices.ContainsFunc(g.live(), runsGood) { // so a failure proves nothing
+	hasSoundBaseline := g.leader.Good != nil && !s.hasBadGood(g)
+	if !hasSoundBaseline || !slices.ContainsFunc(g.live(), runsGood) { // so a failure proves nothing
 		return true
 	}
 	good, _ := s.reader(g.instances[0])(g.leader.Good, g.leader.GoodAt)
@@ -265,8 +300,9 @@ func (s *simulation) mayKeep(g *simGroup) bool {
 		for key, value := range s.layerAt(ref.ns, s.revision()).Values {
 			last := s.lastWrite(ref.ns, key)
 			isBad := key != "HIDDEN" && badValueIn(map[string]string{key: value}, g.instances) != ""
+			isBeyondRollback := g.passed[value] || last.author != byUser
 			switch {
-			case isBad && (g.passed[value] || last.author != byUser):
+			case isBad && isBeyondRollback:
 				return true
 			case value == good[i].Values[key]:
 			case !g.isApp[i], s.lastWriteOf(good[i].Values[key]).isTemporary:

@@ -314,7 +314,8 @@ func simulateChurn(sim *simulation) {
 		isFinal := func() bool {
 			isDraining := func(in *simInstance) bool { return in.isDraining } // -wait waits until it has exited
 			open := []changeOutcome{changePending, changeInconclusive}
-			return s.leader != nil && !slices.Contains(open, s.leader.outcome(1, s.revision(), 0)) || slices.ContainsFunc(instances, isDraining)
+			hasOutcome := s.leader != nil && !slices.Contains(open, s.leader.outcome(1, s.revision(), 0))
+			return hasOutcome || slices.ContainsFunc(instances, isDraining)
 		}
 		s.advance(churnBound, isFinal)
 		s.want(isFinal(), "an outcome for -wait, while one "+strings.Join(chosen, ", one "))
@@ -585,7 +586,8 @@ func (s *simulation) checkDown(g *simGroup) {
 	}
 	revision := s.layerAt(g.layers[1].ns, s.revision()).revision()
 	delivery := r.delivery(1, revision)
-	hasPassed := r.outcome(1, revision, 0) == changePassed || delivery != nil && delivery.Outcome == changePassed
+	isDelivered := delivery != nil && delivery.Outcome == changePassed
+	hasPassed := r.outcome(1, revision, 0) == changePassed || isDelivered
 	if hasPassed || !r.isListed(true, false) {
 		s.violatef("%s keeps crashing, but -wait passes revision %d", g.name, revision)
 	}
@@ -801,7 +803,10 @@ func (s *simulation) checkDelivery(g *simGroup) {
 				s.violatef("%q is delivered, but %s has not stayed up with it", o.value, in.name)
 			}
 		}
-		hasTrouble := func(in *simInstance) bool { return in.cannotRunForced || in.hasEnded && in.next.Exit != exitStopped }
+		hasTrouble := func(in *simInstance) bool {
+			hasEndedUnasked := in.hasEnded && in.next.Exit != exitStopped
+			return in.cannotRunForced || hasEndedUnasked
+		}
 		if d.Outcome == changeFailed && !slices.ContainsFunc(g.instances, hasTrouble) && !s.hasPartition && !s.hasUnknownStop(g) {
 			s.violatef("%q has failed, but every instance can run it: %s", o.value, d.Reason)
 		}

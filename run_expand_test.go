@@ -113,7 +113,11 @@ func TestExpandLayers(t *testing.T) {
 		if len(o.files) > 0 && o.files[0]["U"].Type != "" {
 			got = o.files[0]["U"].Value
 		}
-		if tc.phrase == "" && (got != tc.want || err != nil) || tc.phrase != "" && !strings.Contains(fmt.Sprint(err), tc.phrase) {
+		isExpected := got == tc.want && err == nil
+		if tc.phrase != "" {
+			isExpected = strings.Contains(fmt.Sprint(err), tc.phrase)
+		}
+		if !isExpected {
 			t.Errorf("%.100s with %q: got %.100q, %v; want %.100q%s", tc.layers, tc.flags, got, err, tc.want, tc.phrase)
 		}
 	}

@@ -39,8 +39,10 @@ func TestKeepSecretsEncrypted(t *testing.T) {
 	} {
 		request := strings.SplitN(line, " ", 3)
 		resp := n.request(t, request[0], request[1], request[2])
-		if resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "KeepSecretsEncrypted") ||
-			strings.HasPrefix(request[1], "/api/") && !strings.Contains(string(resp.body), `"code":"plaintext-refused"`) {
+		isRefused := resp.status == http.StatusConflict && strings.Contains(string(resp.body), "KeepSecretsEncrypted")
+		isNative := strings.HasPrefix(request[1], "/api/")
+		lacksCode := isNative && !strings.Contains(string(resp.body), `"code":"plaintext-refused"`)
+		if !isRefused || lacksCode {
 			t.Errorf("%s: got %v, want a refusal", line, resp)
 		}
 	}

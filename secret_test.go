@@ -401,7 +401,13 @@ func FuzzReadLabel(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw string) {
 		l := readLabel(armored(raw))
-		if l.exists() && (!validNamespace(l.ns) || !typeNamePattern.MatchString(l.typ)) || !l.exists() && !l.mayInclude(nil) {
+		var isValid bool
+		if l.exists() {
+			isValid = validNamespace(l.ns) && typeNamePattern.MatchString(l.typ)
+		} else {
+			isValid = l.mayInclude(nil)
+		}
+		if !isValid {
 			t.Errorf("got label %+v", l)
 		}
 	})

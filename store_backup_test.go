@@ -635,7 +635,9 @@ func TestDamagedRaftFilesSpareState(t *testing.T) {
 			writeFile(t, mark, marker)
 			before := describeTree(t, state)
 			code, _, log := runNode(t, c.dir, args...)
-			if code != 1 || !strings.Contains(log, "-salvage") || text(t, mark) != marker || name != "lost log" && describeTree(t, state) != before {
+			isRefused := code == 1 && strings.Contains(log, "-salvage")
+			hasTouchedState := func() bool { return name != "lost log" && describeTree(t, state) != before }
+			if !isRefused || text(t, mark) != marker || hasTouchedState() {
 				t.Errorf("%s: got exit status %d, mark %q and %s; want 1 and an untouched state.db with mark %q", name, code, text(t, mark), log, marker)
 			}
 		}

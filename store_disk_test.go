@@ -132,8 +132,9 @@ func (v *volume) ioctl(request uintptr, arg uint32) {
 	}
 	defer d.Close()
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, d.Fd(), request, uintptr(unsafe.Pointer(&arg)))
-	already := request == ioctlFreeze && errno == syscall.EBUSY || request == ioctlThaw && errno == syscall.EINVAL
-	if errno != 0 && !already {
+	isAlreadyFrozen := request == ioctlFreeze && errno == syscall.EBUSY
+	isAlreadyThawed := request == ioctlThaw && errno == syscall.EINVAL
+	if errno != 0 && !isAlreadyFrozen && !isAlreadyThawed {
 		v.tb.Fatalf("ioctl %#x %s: %v", request, v.dir, errno)
 	}
 }

@@ -517,9 +517,17 @@ func (c *fakeCluster) roll(w *fakeWorkload) {
 		_, updated, ready := c.count(w)
 		// Even an unready old pod goes only if new ones have taken its place.
 		isUnreadyNew := func(p *fakePod) bool { return p.template.id == w.template.id && !p.container.ready }
-		needed, hopeful := desired-desired/4, len(slices.DeleteFunc(c.podsOf(w.path), isUnreadyNew))
-		isOld, isSpare := p.template.id != w.template.id, !p.container.ready && hopeful > needed || ready > needed
-		if isOld && (isSpare || w.recreate) || !isOld && updated > desired {
+		needed := desired - desired/4
+		hopeful := len(slices.DeleteFunc(c.podsOf(w.path), isUnreadyNew))
+		isUnreadySpare := !p.container.ready && hopeful > needed
+		isSpare := isUnreadySpare || ready > needed
+
+		isOld := p.template.id != w.template.id
+		mustGo := updated > desired
+		if isOld {
+			mustGo = isSpare || w.recreate
+		}
+		if mustGo {
 			c.remove(p)
 		}
 	}

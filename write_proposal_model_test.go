@@ -395,7 +395,8 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 	p.hasSecret = slices.ContainsFunc(info.Changes, func(d difference) bool { return d.change().isSecret() })
 	isSealed := strings.Contains(w.target+w.body, "seal") // each request then has another ciphertext
 	isSame := func(a, b string) bool {
-		return a == b || isSealed && strings.Contains(a, secretHeader) && strings.Contains(b, secretHeader)
+		areFreshSecrets := isSealed && strings.Contains(a, secretHeader) && strings.Contains(b, secretHeader)
+		return a == b || areFreshSecrets
 	}
 	if d := cmp.Diff(changesOfDiff(ns, decodeDiff(m.t, dryRun)), p.changes, cmp.Comparer(isSame)); d != "" {
 		m.t.Errorf("%v (-dry run +proposal):\n%s", proposed, d)
@@ -489,8 +490,9 @@ func (m *approvalModel) approve(who *modelCredential, p *modelProposal) {
 func (m *approvalModel) reject(who *modelCredential, p *modelProposal) {
 	resp := m.send(who, modelWrite{"DELETE", proposalPath(fmt.Sprint(p.id)), ""})
 	isAuthor := who == p.author && who.roles[p.ns] >= reader
+	mayReject := isAuthor || who.roles[p.ns] >= approver
 	switch {
-	case p.isClosed || !isAuthor && who.roles[p.ns] < approver:
+	case p.isClosed || !mayReject:
 		m.wantRefused("rejection refused", resp, http.StatusForbidden, http.StatusNotFound)
 	case who.roles[p.ns] < proposer && resp.status == http.StatusForbidden: // the author has lost the grant
 		m.wantRefused("rejection refused", resp, http.StatusForbidden)

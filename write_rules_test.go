@@ -64,7 +64,9 @@ func TestParseRule(t *testing.T) {
 		"-----BEGIN AGE ENCRYPTED FILE-----": "secret",
 	} {
 		rule, err := parseRule(text)
-		if err == nil || !strings.Contains(err.Error(), wantErr) || len(text) > 2 && strings.Contains(err.Error(), text) {
+		isExpected := err != nil && strings.Contains(err.Error(), wantErr)
+		quotesRule := len(text) > 2 && strings.Contains(fmt.Sprint(err), text)
+		if !isExpected || quotesRule {
 			t.Errorf("%.40q: got %v, want %q without the rule's text", text, err, wantErr)
 		}
 		if rule.allows(text) || rule.allows("") || rule.allows("1") {
@@ -134,7 +136,9 @@ func TestRangeHint(t *testing.T) {
 		"":                  {"1..100", " -1 .. 9 ", "[0-9]", "[1-5]", "[0-9]+", "80|443", "1.5", "2026-01-31", "a-z", "", "...", `\d{1,5}`, "^[0-9]$", `10\..*`},
 	} {
 		for _, text := range texts {
-			if got := rangeHint(text); !strings.Contains(got, want) || want == "" && got != "" {
+			got := rangeHint(text)
+			isUnwanted := want == "" && got != ""
+			if !strings.Contains(got, want) || isUnwanted {
 				t.Errorf("rangeHint(%q) = %q, want %q", text, got, want)
 			}
 		}
