@@ -273,8 +273,11 @@ func (s *syncer) awaitsOverride(o *syncedObject, turn revisions) bool {
 			if status.Forced { // the override has no verdict yet
 				return true
 			}
+			if !w.isStartingFor(other) {
+				continue
+			}
 			isEarlierWrite := slices.Max(turn) < status.Override
-			if isEarlierWrite && w.isStartingFor(other) {
+			if isEarlierWrite {
 				return true
 			}
 		}
