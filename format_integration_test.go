@@ -1,5 +1,7 @@
 //go:build integration
 
+// Tests of the formats and of -expand against other implementations.
+//
 // Round trips of JSON, YAML, TOML and properties files, checked by the parsers that applications
 // use. The programs that call those parsers are in testdata/parsers.
 

@@ -303,7 +303,7 @@ func TestConsoleManyServices(t *testing.T) {
 	waitCount("#impact > .error", "=== 5")
 }
 
-// Browser tests of what the web UI shows and offers during an incident, with real instances.
+// Incidents.
 
 // waitStatus waits until every page with the status of shop-production shows exactly this one.
 func (t *tab) waitStatus(want string) {

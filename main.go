@@ -16,9 +16,8 @@
 // Without -config, it runs a single node on 127.0.0.1, stores its data in ./data, and generates and
 // prints an admin API key. The manual is in docs/; README.md has its table of contents.
 //
-// Start reading at serveNode in this file, at the route table in http.go, and at the command table
-// in cli.go. A write travels from http_kv.go through write.go and raft.go to fsm.go, which
-// applies it.
+// Start reading at serveNode in this file, and continue with raft.go, fsm.go, store.go, http.go,
+// auth.go and audit.go. The CLI starts at cli.go.
 //
 // The files form families by subject, which CONTRIBUTING.md lists. The main family starts,
 // reloads and stops the server, and may use all the others.

@@ -1,5 +1,5 @@
 // This file holds the RPCs that nodes send each other over HTTP on the Raft port: first the client,
-// then the server. servePeers lists the paths.
+// then the server, then what a status tells about a node's clock. servePeers lists the paths.
 
 package main
 

@@ -1,6 +1,6 @@
-// This file reports who can decrypt what: the recipients of a namespace, the list of secrets, and
-// the notes on secrets that a write restores, copies or proposes. It refuses nothing;
-// secret_sharing.go does.
+// This file reports who can decrypt what, or could: the recipients of a namespace, the list of
+// secrets, those that are due for rotation, and the notes on secrets that a write restores, copies
+// or proposes. It refuses nothing; secret_sharing.go does.
 
 package main
 

@@ -8,7 +8,7 @@
 // A namespace that a rule other than "always" matches is managed: its recipients are exactly the
 // keys of its rules and of "always", which secret_sharing.go enforces. Any other has those in its
 // AGE_RECIPIENTS. audience.check compares them with the label of a secret, and is the one answer to
-// "who can decrypt this?". The CLI and the server share this file.
+// "who can decrypt this?". The CLI uses this file too.
 
 package main
 

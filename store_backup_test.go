@@ -454,8 +454,7 @@ func TestBackupKeepsNewerFile(t *testing.T) {
 	s.wantExit(0, "", "backup daily", "revision 0")
 }
 
-// Tests of -salvage and of startup on a damaged directory. See store_backup_test.go for a quorum
-// loss.
+// Tests of -salvage and of startup on a damaged directory.
 
 // salvagedRevision salvages dir, and returns the revision of the backup, or 0 if there is none.
 func salvagedRevision(t *testing.T, dir string) (revision uint64, complete bool) {
