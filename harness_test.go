@@ -260,13 +260,14 @@ func rounds(short, long int) int {
 	return short
 }
 
-// slowRounds is rounds for an expensive test. Without the integration tag, it plays a tenth of usual,
-// and with -short a hundredth. .ci/run finds the tests that call it, and runs them with the tag.
+// slowRounds is rounds for an expensive test. Without the integration tag, or under the race detector,
+// it plays a tenth of usual, and with -short a hundredth. .ci/run finds the tests that call it, and
+// plays all their rounds once.
 func slowRounds(usual, long int) int {
 	switch {
 	case testing.Short():
 		usual /= 100
-	case !withIntegration:
+	case !withIntegration, raceEnabled:
 		usual /= 10
 	}
 	return rounds(max(usual, 1), long)

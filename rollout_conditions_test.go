@@ -104,7 +104,7 @@ func TestRolloutConditions(t *testing.T) {
 	exe := filepath.Join(dir, "test")
 	writeFile(t, mutated, string(marked)+mutationHooks)
 	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {"rollout.go": %q}}`, mutated))
-	runOrFail(t, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", exe, ".")
+	runOrFail(t, "env", "GOGC=400", "go", "test", "-c", "-vet=off", "-gcflags=-dwarf=false", "-ldflags=-w", "-overlay", overlay, "-o", exe, ".")
 
 	passes := func(mutant string) bool {
 		return !slices.ContainsFunc([]string{"TestRolloutDecisions", "TestRolloutSimulation"}, func(test string) bool {
