@@ -220,6 +220,37 @@ func TestConsoleProposingActions(t *testing.T) {
 	checkValues(t, n, ns, map[string]string{"LEVEL": "error", "DB_POOL": "20"})
 }
 
+// TestConsoleProposalChangedWhileLoading checks that the page of a proposal misses no change that is
+// made before it knows its namespace.
+func TestConsoleProposalChangedWhileLoading(t *testing.T) {
+	t.Parallel()
+	const ns = guardedNamespace
+	s := newApprovalScene(t)
+	id := s.n.propose(t, s.ana, ns, `{"CACHE":"on"}`)
+	s.n.wantApproval(t, adminKey, id, http.StatusOK)
+	other := s.n.propose(t, s.ana, ns, `{"OTHER":"1"}`)
+	p := s.openSignedIn(s.n, s.bo, proposalPage(other))
+	p.waitAwaiting("1")
+
+	// Hold the response that lists the later changes of the key.
+	p.evalString(`(realFetch => {
+		window.fetch = async (url, init) => {
+			const response = await realFetch(url, init)
+			if (url.includes('key=CACHE') && !window.releaseResponse) {
+				await new Promise(resolve => window.releaseResponse = resolve)
+			}
+			return response
+		}
+	})(fetch), ''`)
+	p.evalString("location.hash = " + jsString(proposalPage(id)))
+	p.pollUntil(`!!window.releaseResponse`)
+	later := s.n.put(t, ns, "CACHE", "off").Revision
+	s.n.propose(t, s.ana, ns, `{"OTHER":"2"}`)
+	p.waitAwaiting("2") // so the tab has also received the change
+	p.evalString(`releaseResponse(), ''`)
+	p.waitText(fmt.Sprint("@", later), ".form")
+}
+
 // TestConsoleProposalPage checks what an approver sees of an unusual proposal, and how proposals end.
 func TestConsoleProposalPage(t *testing.T) {
 	t.Parallel()

@@ -223,8 +223,10 @@ export async function proposalView({args: [text]}, signal) {
     fill(page, proposal ? openPage(proposal, applications) : closedPage(id, events))
     listInstances()
   }
-  const isRelevant = event => event.proposal === id || ns && affectsRecipients(ns, event)
-  await loadLive(signal, isRelevant, load)
+  let isLoaded = false // until then, the namespace is unknown, so any event may matter
+  const affectsPage = event => event.proposal === id || (ns && affectsRecipients(ns, event))
+  await loadLive(signal, event => !isLoaded || affectsPage(event), load)
+  isLoaded = true
   on('failures', listInstances, signal)
   on('route', pollFailures, signal)
   return {title: 'Proposal ' + id, content: page}
