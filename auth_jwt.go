@@ -338,7 +338,8 @@ func (s *issuerSet) actor(ring *keyRing, name, issuer, subject string) string {
 	prefix, _, hasSlash := strings.Cut(name, "/")
 	isSubject := hasSlash && slices.ContainsFunc(s.all, func(i *tokenIssuer) bool { return i.Name == prefix })
 	isCluster := strings.HasPrefix(name+" ", "confman ")
-	if name == "" || isKey || isSubject || isCluster {
+	wouldImpersonate := isKey || isSubject || isCluster
+	if name == "" || wouldImpersonate {
 		name = issuer + "/" + strings.Map(printable, subject)
 	}
 	return truncate(name, 500)

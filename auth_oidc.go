@@ -538,7 +538,8 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 	isForThisClient := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId)
 	isForThisLogin := isForThisClient && claims.value("nonce") == nonce
 	isForOtherClient := slices.ContainsFunc(claims.values("azp"), func(azp string) bool { return azp != "" && azp != i.ClientId })
-	if !isForThisLogin || isForOtherClient || claims.value("sub") == "" {
+	hasSubject := claims.value("sub") != ""
+	if !isForThisLogin || isForOtherClient || !hasSubject {
 		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
 	}
 	return claims, nil

@@ -55,9 +55,10 @@ func (c *request) markRead(ns string) {
 // recordUse records a request that was not rejected, given the status of its response. HEAD counts
 // like GET, because the length of a search result or a diff confirms a guess.
 func (c *request) recordUse(status int) {
+	isRejected := status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusTooManyRequests
 	switch {
 	case c.caller.keys == nil: // not authenticated, perhaps because the node is still starting
-	case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusTooManyRequests:
+	case isRejected:
 	case status/100 == 2 || status == http.StatusNotModified:
 		c.s.node.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now())
 	default:

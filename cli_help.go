@@ -249,10 +249,11 @@ func isTypo(a, b string) bool {
 	if len(a) < 3 {
 		return false
 	}
-	for a != "" && b != "" && a[0] == b[0] {
-		a, b = a[1:], b[1:]
-	}
-	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
+
+	// Remove what both have at the start and at the end.
+	n := len(commonPrefix(a, b))
+	a, b = a[n:], b[n:]
+	for a != "" && strings.HasSuffix(b, a[len(a)-1:]) {
 		a, b = a[:len(a)-1], b[:len(b)-1]
 	}
 	transposed := len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]

@@ -104,14 +104,16 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 			at := m.locate(parsed[holder], path)
 			exists := at.rest == ""
 			isSettable := exists || at.node.kind == kindObject
+			setsArrayItem := at.inArray && m.isDotnet && isSettable
+			overridesField := !at.inArray && exists && hasDotnetLevels(key)
 			switch {
-			case at.inArray && m.isDotnet && isSettable:
+			case setsArrayItem:
 				if err := m.setInItem(holder, at, v, warn); err != nil {
 					return err
 				}
 				delete(over, key)
 				edited[holder] = true
-			case !at.inArray && exists && hasDotnetLevels(key):
+			case overridesField:
 				delete(over, key)
 				over[holder+at.fields] = v // openObjects merges it
 			default:

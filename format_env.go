@@ -228,7 +228,8 @@ func (p *envParser) consumeLine() string {
 func (p *envParser) parseLine() {
 	line := strings.Trim(p.peekLine(), spaceChars+"\r")
 	isComment := strings.HasPrefix(line, "#") || strings.HasPrefix(line, ";")
-	if line == "" || isComment || strings.HasPrefix(line, codeFence) {
+	isIgnored := line == "" || isComment || strings.HasPrefix(line, codeFence)
+	if isIgnored {
 		if strings.Contains(line, "\r") {
 			p.errs.add(p.line, msgCarriageReturn)
 		}

@@ -155,12 +155,13 @@ func newNameScope(values map[string]layerValue, allows func(layer int, name stri
 		if dotnetID(v.key) == dotnetID(key) { // the merge may have respelled it
 			names = append(names, v.key, envName(v.key))
 		}
+		mayOverride := func(name string) bool { return !isProtectedVariable(name) && allows(v.layer, name) }
 		for i, name := range append(names, dotnetKey(key)) {
 			isDotnetName := i == len(names)
 			rank := 2*v.layer + 2
 			if name == key {
 				rank++
-			} else if isDotnetName || isProtectedVariable(name) || !allows(v.layer, name) {
+			} else if isDotnetName || !mayOverride(name) {
 				rank = 1 // it would not override that variable
 			}
 

@@ -202,7 +202,8 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 			v.Type = ""
 		}
 		isEmpty := v == typedValue{}
-		if isUntyped && isEmpty && stored[key].isNull() { // as it was exported
+		isExportedNull := isUntyped && isEmpty && stored[key].isNull()
+		if isExportedNull {
 			v = stored[key]
 		}
 
@@ -223,7 +224,8 @@ func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parse
 				v.Type = keptType(old, v.Value)
 			}
 			isPlaceholder := f.isProbe && v.Value == ""
-			if note != "" && !isEncrypted(old.Value) && !isPlaceholder { // a secret is usually kept
+			mayKeepValue := isEncrypted(old.Value) || isPlaceholder // a secret is usually kept
+			if note != "" && !mayKeepValue {
 				out.notes = append(out.notes, note)
 			}
 		}
@@ -364,7 +366,8 @@ func (f parsedFile) planVerbatim(stored map[string]typedValue, prune bool) (chan
 		_, isDeleted := slices.BinarySearch(f.deletes, key)
 		isSettable := !isEnv || variables.names.keys[envName(key)] == key
 		mayPrune := prune && isSettable
-		if !isImported && (isDeleted || mayPrune) {
+		isUnwanted := isDeleted || mayPrune
+		if !isImported && isUnwanted {
 			changes = append(changes, change{Key: key})
 		}
 	}

@@ -403,7 +403,8 @@ func (v *layerValue) takeType(old typedValue) (lost string) {
 	old.Type = old.plainType()
 	hasType := typeRequirements[old.Type] != "" || old.Type == "datetime"
 	isPlainString := v.Type == "string" && !v.isSecret
-	if !isPlainString || !hasType || old.isNull() {
+	inherits := isPlainString && hasType && !old.isNull()
+	if !inherits {
 		return ""
 	}
 

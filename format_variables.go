@@ -164,11 +164,12 @@ func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []
 		_, collides := index.collisions[name]
 		ownsName := !collides && index.keys[name] == key
 		isRenamed := key != name
+		wouldOverrideProtected := !n.roundTrip && isRenamed && isProtectedVariable(name)
 		switch other, taken := byName[name]; {
 		case n.exported && taken:
 			index.collisions[name] = [2]string{other, key}
 		case !n.exported && !ownsName:
-		case !n.roundTrip && isRenamed && isProtectedVariable(name):
+		case wouldOverrideProtected:
 			notes = append(notes, fmt.Sprintf("key %s does not override %s; to override it, rename the key to %[2]s", key, name))
 		default:
 			byName[name] = key
@@ -420,7 +421,8 @@ func misreadByPHP(value, quoted string) bool {
 func misreadByViper(value, quoted string) bool {
 	isLong := len(quoted) > 64<<10-maxKeyBytes // together with its name, it may exceed the line limit
 	hasEscape := quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`))
-	if isLong || hasEscape || strings.Contains(value, "\r") {
+	hasCarriageReturn := strings.Contains(value, "\r")
+	if isLong || hasEscape || hasCarriageReturn {
 		return true
 	}
 	if quoted == value { // unquoted

@@ -318,7 +318,8 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 		}
 		return docNode{kind: kindString, text: y.Value}, nil
 	case "!!null":
-		if y.Value == "" || y.Value == "~" || strings.EqualFold(y.Value, "null") {
+		spellsNull := y.Value == "" || y.Value == "~" || strings.EqualFold(y.Value, "null")
+		if spellsNull {
 			return docNode{kind: kindNull, text: "null"}, nil
 		}
 	case "!!bool":
@@ -478,7 +479,8 @@ func yamlString(s string) string {
 	first, _ := utf8.DecodeRuneInString(s)
 	startsSafely := unicode.IsLetter(first) || first == '/' || first == '$'
 	hasSyntax := strings.Contains(s+" ", ": ") || strings.Contains(s, " #") || strings.HasSuffix(s, " ")
-	if !startsSafely || hasSyntax || strings.ContainsFunc(s, needsEscape) {
+	needsQuotes := !startsSafely || hasSyntax || strings.ContainsFunc(s, needsEscape)
+	if needsQuotes {
 		return quoteString(s)
 	}
 	return s

@@ -40,7 +40,8 @@ func (s *server) withLongPoll(watchOf func(*request) (watch, error), read handle
 			return read(c)
 		}
 		timeout, err := time.ParseDuration(c.query.Get("wait"))
-		if err != nil || timeout <= 0 || timeout > maxLongPoll {
+		isInRange := 0 < timeout && timeout <= maxLongPoll
+		if err != nil || !isInRange {
 			return errBadRequest.quotef("wait must be a duration such as 30s, at most 5m, not %q",
 				truncate(c.query.Get("wait"), 40))
 		}

@@ -132,7 +132,9 @@ func (f *stagedFile) commit() error {
 // syncRename makes a rename to path durable, where that is possible.
 func syncRename(path string) error {
 	err := syncDir(filepath.Dir(path))
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+	isWriteOnly := errors.Is(err, fs.ErrPermission)
+	isUnsupported := errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported)
+	if isWriteOnly || isUnsupported {
 		return nil // the directory is write-only, or its file system cannot sync one
 	}
 	return err

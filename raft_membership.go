@@ -772,7 +772,8 @@ func (c *request) parseMemberRequest() (member, error) {
 	if err := c.decodeBody(&body); err != nil {
 		return member{}, err
 	}
-	if body.Address == "" || body.APIPort == 0 || body.RaftPort == 0 {
+	isIncomplete := body.Address == "" || body.APIPort == 0 || body.RaftPort == 0
+	if isIncomplete {
 		return member{}, errBadRequest.errorf("address, apiPort and raftPort are required, as in %s", c.route.example)
 	}
 	m := member{nodeConfig: nodeConfig{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}}

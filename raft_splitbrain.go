@@ -233,7 +233,8 @@ func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revi
 // because no other node knows its cluster secret.
 func (g *oldClusterGuard) blockUntilChecked() {
 	hasConfigFile := g.node.cfg.file != ""
-	if g.atRisk() && hasConfigFile && !g.node.identity.file.NoOldCluster {
+	needsCheck := g.atRisk() && hasConfigFile && !g.node.identity.file.NoOldCluster
+	if needsCheck {
 		g.reason.Store(new("checking whether a previous cluster is still running"))
 	}
 }

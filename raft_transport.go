@@ -410,7 +410,8 @@ func (t *guardedTransport) redialing(id raft.ServerID, send func() error) error 
 		err := send()
 		isOver := time.Since(start) > t.node.electionTimeout()
 		triedNewConnection := isDialError(err) || attempt == maxPooledConns
-		if err == nil || triedNewConnection || isOver {
+		isLastAttempt := triedNewConnection || isOver
+		if err == nil || isLastAttempt {
 			return err
 		}
 	}

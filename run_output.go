@@ -225,7 +225,8 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 	for _, l := range ls {
 		for key, v := range l.Entries {
 			belongsInFile := f.key == "" || f.key == key
-			if belongsInFile && isEncrypted(v.Value) && l.suppliesKey(key) {
+			isSecretOfFile := belongsInFile && isEncrypted(v.Value)
+			if isSecretOfFile && l.suppliesKey(key) {
 				return true
 			}
 		}
@@ -399,7 +400,8 @@ func (ls layers) publicNames(variables []string) []string {
 		for i, name := range variables {
 			own := dotnetSection(name)
 			isField := strings.HasPrefix(own, section) && !isPlaintext[own]
-			if isField || own == section || name == envName(key) {
+			isWholeSecret := own == section || name == envName(key)
+			if isField || isWholeSecret {
 				names[i] = key
 			}
 		}

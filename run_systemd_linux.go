@@ -219,7 +219,8 @@ func (p *systemdProxy) forward(message []byte, fds []int) {
 	// Hand the watchdog back once the new child shows a sign of life.
 	alive := slices.Contains(lines, "WATCHDOG=1") || slices.Contains(lines, "READY=1")
 	isRestarting := p.childStarted.IsZero()
-	if alive && p.pinging && !isRestarting {
+	mayHandBack := alive && p.pinging && !isRestarting
+	if mayHandBack {
 		p.pinging = false
 		p.send("WATCHDOG=1")
 	}

@@ -45,7 +45,8 @@ func mayBePassword(name, value string) bool {
 		return true
 	}
 	isPublic := matchesList("identifierName", words) || matchesList("quantity", value) || matchesList("placeholder", value)
-	if !isPublic && (matchesList("suspectValue", value) || matchesList("randomValue", value)) {
+	looksSecret := !isPublic && (matchesList("suspectValue", value) || matchesList("randomValue", value))
+	if looksSecret {
 		return true
 	}
 	return hasField(value, isSuspectField) || looksLikePassword(name, value)

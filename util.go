@@ -50,6 +50,11 @@ func commonPrefix(a, b string) string {
 	return a[:n]
 }
 
+// isUncleanSegment reports whether cleaning a path would remove this segment.
+func isUncleanSegment(segment string) bool {
+	return segment == "" || segment == "." || segment == ".."
+}
+
 // lazyRegexp compiles a pattern on first use. One that repeats a class hundreds of times would
 // otherwise delay the start of every command.
 func lazyRegexp(pattern string) func() *regexp.Regexp {
