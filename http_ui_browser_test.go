@@ -70,6 +70,11 @@ type devtoolsMessage struct {
 	Error     json.RawMessage `json:"error,omitempty"`
 }
 
+// unusedFeatures are those with which Chromium renders its own toolbar, and starts processes in
+// advance. Every test would pay for them.
+const unusedFeatures = "WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI," +
+	"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"
+
 // openBrowser starts a browser that exits when the test ends.
 func openBrowser(t testing.TB) *browser {
 	t.Helper()
@@ -84,7 +89,7 @@ func openBrowser(t testing.TB) *browser {
 	}
 	cmd := exec.Command(exe, "--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run", "--remote-debugging-pipe",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync", // contact only the nodes
-		"--user-data-dir="+t.TempDir(), "about:blank")
+		"--disable-features="+unusedFeatures, "--user-data-dir="+t.TempDir(), "about:blank")
 	cmd.ExtraFiles = []*os.File{in, out} // file descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
