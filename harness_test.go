@@ -273,7 +273,8 @@ func slowRounds(usual, long int) int {
 	return rounds(max(usual, 1), long)
 }
 
-// slowTest skips an expensive test without the integration tag. .ci/run finds its callers too.
+// slowTest skips an expensive test without the integration tag. .ci/run finds its callers too, and
+// runs each once.
 func slowTest(t *testing.T) {
 	if !withIntegration {
 		t.Skip("slow; needs -tags integration")
@@ -538,15 +539,20 @@ func sharedCluster(t *testing.T) *cluster {
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.cluster == nil {
-		suite.cluster = newCluster(&suite, 3, stableLeader)
-		if !withIntegration {
-			for _, n := range suite.cluster.nodes {
-				n.env = append(n.env, "TEST_IS_IDLE=1")
-			}
-		}
-		suite.cluster.start()
+		suite.cluster = startSharedCluster()
 	}
 	return suite.cluster.forTest(t)
+}
+
+// startSharedCluster starts three nodes that run until all tests end, and are idle for most of that
+// time. The caller must hold the lock of suite.
+func startSharedCluster(edits ...edit) *cluster {
+	c := newCluster(&suite, 3, append(edits, stableLeader)...)
+	for _, n := range c.nodes {
+		n.env = append(n.env, "TEST_IS_IDLE=1")
+	}
+	c.start()
+	return c
 }
 
 // sharedSingle returns a shared single-node cluster, under the same rules as sharedCluster. Prefer

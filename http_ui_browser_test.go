@@ -44,7 +44,7 @@ func consoleCluster(t *testing.T) *cluster {
 	consoleRuns[t.Name()]++
 	run := consoleRuns[t.Name()]
 	if consoleClusters[run] == nil {
-		consoleClusters[run] = startConsoleCluster(&suite, 3, stableLeader)
+		consoleClusters[run] = startSharedCluster(keepSecretsEncrypted(true))
 		consoleClusters[run].nodes[0].put(t, "console-seed", "SEED", "1") // an empty cluster has another home page
 	}
 	return consoleClusters[run].forTest(t)
@@ -70,15 +70,11 @@ type devtoolsMessage struct {
 	Error     json.RawMessage `json:"error,omitempty"`
 }
 
-// unusedFeatures are those with which Chromium renders its own toolbar, and starts processes in
-// advance. Every test would pay for them.
-const unusedFeatures = "WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI," +
-	"PreloadTopChromeWebUI,SpareRendererForSitePerProcess"
-
-// openBrowser starts a browser that exits when the test ends.
+// openBrowser starts a browser that exits when the test ends. The headless shell is Chromium without
+// its own user interface, which would cost a quarter of the CPU time.
 func openBrowser(t testing.TB) *browser {
 	t.Helper()
-	exe := requireTool(t, "chromium")
+	exe := requireTool(t, "chromium-headless-shell")
 	in, to, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -87,9 +83,9 @@ func openBrowser(t testing.TB) *browser {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(exe, "--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run", "--remote-debugging-pipe",
+	cmd := exec.Command(exe, "--no-sandbox", "--disable-gpu", "--no-first-run", "--remote-debugging-pipe",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync", // contact only the nodes
-		"--disable-features="+unusedFeatures, "--user-data-dir="+t.TempDir(), "about:blank")
+		"--user-data-dir="+t.TempDir(), "about:blank")
 	cmd.ExtraFiles = []*os.File{in, out} // file descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -180,8 +176,11 @@ type tab struct {
 }
 
 // exposeModulesJS makes the exports of state.js and dom.js available to test expressions. It also sets
-// hasShownSaved, until the next dialog opens.
+// hasShownSaved, until the next dialog opens, and hashChange, for awaitHashChange.
 const exposeModulesJS = `try { localStorage.stays ??= 'no' } catch {} // suppress the "Stay signed in" prompt
+navigation.addEventListener('navigate', event => {
+	if (event.hashChange) window.hashChange = new Promise(resolve => addEventListener('hashchange', resolve, {once: true}))
+})
 addEventListener('DOMContentLoaded', async () => {
 	if (!document.querySelector('script[type=module]')) return
 	const onAdded = (id, listener) => new MutationObserver(records => records.forEach(r => r.addedNodes.forEach(listener)))
@@ -529,6 +528,14 @@ func (t *tab) click(words string) {
 		}
 		return nil
 	})
+	t.awaitHashChange()
+}
+
+// awaitHashChange waits until the web UI has seen the last change of the URL fragment. The browser
+// reports it in a later task, and until then the next step would act on the previous view.
+func (t *tab) awaitHashChange() {
+	t.tb.Helper()
+	t.eval(`window.hashChange?.then(() => true)`) // fails if another page is loading
 }
 
 // press presses keys in order, such as "e", "Ctrl+Enter" or "Escape".
@@ -550,6 +557,7 @@ func (t *tab) press(keys ...string) {
 			event["type"] = what
 			t.call(t.session, "Input.dispatchKeyEvent", event)
 		}
+		t.awaitHashChange()
 	}
 }
 
@@ -1188,7 +1196,9 @@ func TestConsoleOutage(t *testing.T) {
 		p.waitText("not responding", "#notices")
 		if i == 0 { // the link to another node carries the login over
 			p.click("Open " + leader.id)
-			b.waitForTab(leader).waitFor(`document.querySelector('#who').ariaLabel.startsWith('ops@test admin')`)
+			second := b.waitForTab(leader)
+			second.allowErrors("504", "ERR_", "Failed to load") // its node is killed below
+			second.waitFor(`document.querySelector('#who').ariaLabel.startsWith('ops@test admin')`)
 			p.call(p.session, "Page.bringToFront", nil)
 		}
 		leader.put(t, "shop", "b", fmt.Sprint("missed-", i))
