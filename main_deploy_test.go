@@ -1020,7 +1020,8 @@ var releaseBuilds sync.Map
 
 // releaseBinary returns the path of a binary built from an earlier commit. Those commits name a
 // version of Raft that the project no longer uses, and build unchanged with the current one. The
-// flags are those of testdata/released/harness.py, so that both use the same build cache entries.
+// compiler does not optimize them, which saves most of its time. The flags are those of
+// testdata/released/calls.py, so that both use the same build cache entries.
 func releaseBinary(t *testing.T, commit string) string {
 	t.Helper()
 	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() (string, error) {
@@ -1029,7 +1030,7 @@ func releaseBinary(t *testing.T, commit string) string {
 		suite.Unlock()
 		const script = `set -eo pipefail; mkdir $0.src; git archive $1 | tar -x -C $0.src; cd $0.src
 			go get github.com/hashicorp/{raft@v1.7.3,raft-boltdb/v2@v2.3.1,go-metrics@v0.6.1}
-			CGO_ENABLED=0 GOGC=400 go build -mod=mod -trimpath -buildvcs=false -o $0 .`
+			CGO_ENABLED=0 GOGC=400 go build -mod=mod -trimpath -buildvcs=false -gcflags='-N -l -dwarf=false' -ldflags=-w -o $0 .`
 		if out, err := exec.Command("bash", "-c", script, exe, commit).CombinedOutput(); err != nil {
 			return "", fmt.Errorf("build %s: %w: %s", commit, err, out)
 		}

@@ -74,7 +74,7 @@ def build_release(release: str, source: Path, binary: Path) -> None:
     subprocess.run(["tar", "-xf", archive], cwd=source, check=True)
     for module in RAFT_MODULES:
         subprocess.run(["go", "mod", "edit", "-require", module], cwd=source, check=True)
-    build(source, binary, "-mod=mod")
+    build(source, binary, "-mod=mod", "-gcflags=-N -l -dwarf=false", "-ldflags=-w")
 
 
 def free_ports() -> tuple[int, int]:
