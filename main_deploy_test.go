@@ -324,6 +324,61 @@ func runOnMachine(t *testing.T, script string) string {
 	return string(out)
 }
 
+// TestCIRun checks that .ci/run runs every stage once by default, and fails if any of them fails,
+// also in the background. Stubs replace the work.
+func TestCIRun(t *testing.T) {
+	t.Parallel()
+	script := text(t, ".ci/run")
+	definitions, hasMain := strings.CutSuffix(script, `main "$@"`+"\n")
+	if !hasMain {
+		t.Fatal("the script does not end with a call of main")
+	}
+	steps := append(found(script, `(?m)^(stage_\w+)\(\)`), "build_release")
+	run := func(overrides string, stages ...string) (finished []string, err error) {
+		stubs := "install_tools() { :; }\n"
+		for _, step := range steps {
+			stubs += fmt.Sprintf("%s() { echo finished %[1]s; }\n", step)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		args := []string{"-c", definitions + stubs + overrides + "\n" + `main "$@"`, ".ci/run"}
+		cmd := exec.CommandContext(ctx, "bash", append(args, stages...)...)
+		cmd.WaitDelay = shortWait
+		out, err := cmd.Output()
+		if ctx.Err() != nil {
+			t.Errorf("with %q, the script does not exit", overrides)
+		}
+		for line := range strings.Lines(string(out)) {
+			if step, ok := strings.CutPrefix(line, "finished "); ok {
+				finished = append(finished, strings.TrimSpace(step))
+			}
+		}
+		return finished, err
+	}
+
+	got, err := run("")
+	slices.Sort(got)
+	if want := slices.Sorted(slices.Values(steps)); err != nil || !slices.Equal(got, want) {
+		t.Errorf("by default: got %v, %v; want %v", got, err, want)
+	}
+	got, err = run("", "bench", "lint")
+	if want := []string{"stage_bench", "stage_lint"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("with two stages: got %v, %v; want %v", got, err, want)
+	}
+	if got, err := run("", "test", "unknown"); err == nil || len(got) > 0 {
+		t.Errorf("with an unknown stage: got %v, %v; want only a failure", got, err)
+	}
+	for _, step := range steps {
+		got, err := run(fmt.Sprintf("%s() { false; echo finished %[1]s; }", step))
+		if err == nil || slices.Contains(got, step) {
+			t.Errorf("with a failure in %s: got %v, %v; want it to stop there", step, got, err)
+		}
+	}
+	if _, err := run("stage_lint() { sleep 600; }; stage_race() { false; }"); err == nil {
+		t.Error("got no failure while the background was busy")
+	}
+}
+
 // TestReleaseTag checks that deploy/release refuses a tag that the binary does not report. To save
 // time, it releases a program that has only go.mod and the function version, and stops the script at
 // the next step, the manual page.

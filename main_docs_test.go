@@ -575,14 +575,14 @@ func TestWorkflows(t *testing.T) {
 	}
 }
 
-// TestCIStages checks that .ci/run by default, and the GitHub workflow, run every stage.
+// TestCIStages checks that .ci/run lists every stage, and that the GitHub workflow runs them all.
 func TestCIStages(t *testing.T) {
 	t.Parallel()
 	script := text(t, ".ci/run")
 	stages := found(script, `(?m)^stage_(\w+)\(\)`)
-	defaults := found(script, `(?m)^stages=\((.+)\)`)[0]
+	listed := found(script, `(?m)^stages=\((.+)\)`)[0]
 	jobs := found(text(t, ".github/workflows/ci.yml"), `stage: \[(.+)\]`)[0]
-	same(t, "default stages", stages, found(defaults, `(\w+)`))
+	same(t, "listed stages", stages, found(listed, `(\w+)`))
 	same(t, "jobs", stages, found(jobs, `(\w+)`))
 }
 
