@@ -64,7 +64,7 @@ type workloadTrial struct {
 	template   string // the templateID that is tried
 	isRepair   bool   // no data has changed, so the next change begins a trial of its own
 	overtaken  bool   // someone else has changed the template since
-	failure    string // the evidence that has not led to a restore; a restart or a new template clears it
+	failure    string // the evidence that has not led to a restore; new data or a new template clears it
 
 	progress  trialProgress // since the last restart
 	corrected []*dataPeriod // the periods whose stale pods have had a restart
