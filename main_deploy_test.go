@@ -374,8 +374,19 @@ func TestCIRun(t *testing.T) {
 			t.Errorf("with a failure in %s: got %v, %v; want it to stop there", step, got, err)
 		}
 	}
-	if _, err := run("stage_lint() { sleep 600; }; stage_race() { false; }"); err == nil {
-		t.Error("got no failure while the background was busy")
+
+	// The tests do not wait for the work in the background.
+	_, err = run(`stage_lint() { until [ -e "$tools/tested" ]; do sleep 0.1; done; }
+		stage_compatibility() { touch "$tools/tested"; }`)
+	if err != nil {
+		t.Errorf("with a slow lint: %v", err)
+	}
+
+	// A failure stops the work in the background, and shows its output so far.
+	got, err = run(`stage_lint() { echo finished gofmt; touch "$tools/busy"; sleep 600; }
+		stage_race() { until [ -e "$tools/busy" ]; do sleep 0.1; done; false; }`)
+	if err == nil || !slices.Contains(got, "gofmt") {
+		t.Errorf("with a failure during lint: got %v, %v; want a failure and the output of gofmt", got, err)
 	}
 }
 
