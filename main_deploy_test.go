@@ -1086,7 +1086,7 @@ var releaseBuilds sync.Map
 
 // releaseBinary returns the path of a binary built from an earlier commit. Those commits name a
 // version of Raft that the project no longer uses, and build unchanged with the current one. The
-// compiler does not optimize them, which saves most of its time. The flags are those of
+// compiler does not optimize them, which shortens the build. The flags are those of
 // testdata/released/calls.py, so that both use the same build cache entries.
 func releaseBinary(t *testing.T, commit string) string {
 	t.Helper()
