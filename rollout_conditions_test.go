@@ -106,12 +106,22 @@ func TestRolloutConditions(t *testing.T) {
 	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {"rollout.go": %q}}`, mutated))
 	runOrFail(t, "env", "GOGC=400", "go", "test", "-c", "-vet=off", "-gcflags=-dwarf=false", "-ldflags=-w", "-overlay", overlay, "-o", exe, ".")
 
+	// The cheapest run comes first. The simulation plays one kind of schedule after another, so a
+	// short run reaches the last kind much sooner.
+	runs := []struct{ test, schedules string }{
+		{"TestRolloutDecisions", ""},
+		{"TestRolloutSimulation", "50"},
+		{"TestRolloutSimulation", "500"},
+	}
 	passes := func(mutant string) bool {
-		return !slices.ContainsFunc([]string{"TestRolloutDecisions", "TestRolloutSimulation"}, func(test string) bool {
-			cmd := exec.Command(exe, "-test.run", test, "-test.failfast", "-test.short", "-test.parallel", "1", "-test.timeout", "10m")
-			cmd.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1", "CONFMAN_MUTANT="+mutant)
-			return cmd.Run() != nil
-		})
+		for _, run := range runs {
+			cmd := exec.Command(exe, "-test.run", run.test, "-test.failfast", "-test.short", "-test.parallel", "1", "-test.timeout", "10m")
+			cmd.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1", "CONFMAN_MUTANT="+mutant, "TEST_SCHEDULES="+run.schedules)
+			if cmd.Run() != nil {
+				return false
+			}
+		}
+		return true
 	}
 	if !passes("0") {
 		t.Fatal("the tests fail without a mutation")
