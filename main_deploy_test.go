@@ -766,7 +766,9 @@ func TestEmptyRoot(t *testing.T) {
 		t.Fatal("needs root to call chroot")
 	}
 	exe := filepath.Join(t.TempDir(), "confman")
-	runOrFail(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-o", exe, ".")
+	if err := buildStatic(".", exe, "-ldflags=-s -w"); err != nil {
+		t.Fatal(err)
+	}
 	binary := text(t, exe)
 
 	var publicRoot string
@@ -1081,6 +1083,24 @@ func (c *cluster) restartWith(exe string) {
 	c.startWith(exe)
 }
 
+// staticBuildMu lets one static build run at a time. Concurrent go commands would each compile the
+// standard library and the dependencies, because the build cache holds only finished results.
+var staticBuildMu sync.Mutex
+
+// buildStatic builds the program in dir without cgo, as for a release.
+func buildStatic(dir, exe string, flags ...string) error {
+	staticBuildMu.Lock()
+	defer staticBuildMu.Unlock()
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", exe)
+	cmd.Args = append(cmd.Args, flags...)
+	cmd.Dir = dir
+	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("go build: %w: %s", err, out)
+	}
+	return nil
+}
+
 // releaseBuilds maps a commit to the function that builds it once.
 var releaseBuilds sync.Map
 
@@ -1094,17 +1114,18 @@ func releaseBinary(t *testing.T, commit string) string {
 		suite.Lock()
 		exe := filepath.Join(suite.TempDir(), "confman")
 		suite.Unlock()
-		const script = `set -eo pipefail; mkdir $0.src; git archive $1 | tar -x -C $0.src; cd $0.src
-			go get github.com/hashicorp/{raft@v1.7.3,raft-boltdb/v2@v2.3.1,go-metrics@v0.6.1}
-			CGO_ENABLED=0 GOGC=400 go build -mod=mod -trimpath -buildvcs=false -gcflags='-N -l -dwarf=false' -ldflags=-w -o $0 .`
-		if out, err := exec.Command("bash", "-c", script, exe, commit).CombinedOutput(); err != nil {
-			return "", fmt.Errorf("build %s: %w: %s", commit, err, out)
+		source := exe + ".src"
+		const script = `set -eo pipefail; mkdir $0; git archive $1 | tar -x -C $0; cd $0
+			go get github.com/hashicorp/{raft@v1.7.3,raft-boltdb/v2@v2.3.1,go-metrics@v0.6.1}`
+		if out, err := exec.Command("bash", "-c", script, source, commit).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("prepare the source: %w: %s", err, out)
 		}
-		return exe, nil
+		err := buildStatic(source, exe, "-mod=mod", "-gcflags=-N -l -dwarf=false", "-ldflags=-w")
+		return exe, err
 	}))
 	exe, err := build.(func() (string, error))()
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("release %s: %v", commit, err)
 	}
 	return exe
 }
