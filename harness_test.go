@@ -75,7 +75,7 @@ func TestMain(m *testing.M) {
 	if !withIntegration { // external tools need their caches
 		useEmptyHome()
 	}
-	if !withIntegration && !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
+	if !raceEnabled && flag.Lookup("test.bench").Value.String() == "" {
 		debug.SetGCPercent(400) // as in childRuntimeEnv
 	}
 	code := m.Run()
