@@ -109,6 +109,7 @@ func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint
 // TestPastRevisions makes random changes to two namespaces, with trims in between, and checks that
 // every revision still in the audit log reads back exactly as it was.
 func TestPastRevisions(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
 	r, ts := seededRand(t), newTestStore(t, t.TempDir())
 	type checkpoint struct {
@@ -327,6 +328,7 @@ func TestHistoryWithScopedKey(t *testing.T) {
 // changes, keeps and trims. A reverted key must end up with its newest permanent value.
 func TestOverlappingReverts(t *testing.T) {
 	slowTest(t)
+	sequentialTest(t)
 	t.Parallel()
 	r, ts := seededRand(t), newTestStore(t, t.TempDir())
 	type value struct {

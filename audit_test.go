@@ -389,6 +389,7 @@ func (m *storeModel) randomCommand(r *rand.Rand) *command {
 // second store applies the same log in different transactions and must end up identical.
 func TestStoreModel(t *testing.T) {
 	skipIfShort(t)
+	sequentialTest(t)
 	t.Parallel()
 	steps := 600
 	if os.Getenv("CONFMAN_LONG") != "" {
@@ -582,6 +583,7 @@ func TestNextTrim(t *testing.T) {
 
 // TestNextTrimLimitsBytes checks that a few large events are trimmed promptly, and in several steps.
 func TestNextTrimLimitsBytes(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
 	ts := newTestStore(t, t.TempDir())
 	const count = maxTrimBytes>>20 + 3
@@ -745,6 +747,7 @@ func TestTrim(t *testing.T) {
 // TestTrimBoundsFileSize checks that the file stops growing when the audit log is trimmed
 // regularly.
 func TestTrimBoundsFileSize(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
 	ts := newTestStore(t, t.TempDir())
 	var sizes []int64
@@ -770,6 +773,7 @@ func TestTrimBoundsFileSize(t *testing.T) {
 // order, despite concurrent writes.
 func TestAuditLogPagination(t *testing.T) {
 	slowTest(t)
+	sequentialTest(t)
 	t.Parallel()
 	var ts *testStore
 	var s *server

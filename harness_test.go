@@ -281,6 +281,14 @@ func slowTest(t *testing.T) {
 	}
 }
 
+// sequentialTest skips a test under the race detector, where it would be slow and could not find a
+// race, because it runs in one goroutine. If it is also a slowTest, .ci/run runs it in another stage.
+func sequentialTest(t *testing.T) {
+	if raceEnabled {
+		t.Skip("runs in one goroutine")
+	}
+}
+
 // skipIfShort keeps a test that starts processes or takes seconds out of "go test -short".
 func skipIfShort(tb testing.TB) {
 	if t, isTest := tb.(*testing.T); isTest && testing.Short() {

@@ -13,6 +13,9 @@ import (
 	"encoding/asn1"
 	"encoding/json"
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"io"
 	"log"
 	"net"
@@ -21,6 +24,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -324,16 +328,86 @@ func runOnMachine(t *testing.T, script string) string {
 	return string(out)
 }
 
+// ciDefinitions returns .ci/run without its call of main.
+func ciDefinitions(t *testing.T) string {
+	t.Helper()
+	definitions, hasMain := strings.CutSuffix(text(t, ".ci/run"), `main "$@"`+"\n")
+	if !hasMain {
+		t.Fatal("the script does not end with a call of main")
+	}
+	return definitions
+}
+
+// TestCISelectsTests checks that .ci/run runs every test that the default suite omits, shortens or
+// skips, and a slow test only once.
+func TestCISelectsTests(t *testing.T) {
+	t.Parallel()
+	selection := func(stage string) *regexp.Regexp {
+		const stubs = `install_tools() { :; }; section() { :; }; go_test() { echo "${@: -1}"; }; `
+		pattern := runOrFail(t, "bash", "-c", ciDefinitions(t)+stubs+"main "+stage, ".ci/run")
+		return regexp.MustCompile(pattern)
+	}
+	race := selection("race")
+	integration := selection("integration")
+
+	files, _ := filepath.Glob("*_test.go")
+	for _, file := range files {
+		source := text(t, file)
+		needsTag := len(found(source, `(?m)^//go:build .*(integration)`)) > 0
+		for name, uses := range identifiersByFunction(t, source) {
+			skipsRace := uses["sequentialTest"] || uses["raceEnabled"]
+			inRace := race.MatchString(name) && !skipsRace
+			inIntegration := integration.MatchString(name)
+			switch {
+			case !strings.HasPrefix(name, "Test"):
+				if uses["slowTest"] || uses["slowRounds"] {
+					t.Errorf("%s: call slowTest and slowRounds in the test itself, where .ci/run finds them", name)
+				}
+			case needsTag || uses["slowRounds"]:
+				if !inIntegration {
+					t.Errorf("%s does not run in the stage integration", name)
+				}
+			case uses["slowTest"]:
+				if inRace == inIntegration {
+					t.Errorf("%s: got race %t and integration %t, want exactly one", name, inRace, inIntegration)
+				}
+			}
+		}
+	}
+}
+
+// identifiersByFunction returns the identifiers that each function of a Go file uses.
+func identifiersByFunction(t *testing.T, source string) map[string]map[string]bool {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
+	if err != nil {
+		t.Fatal(err)
+	}
+	uses := map[string]map[string]bool{}
+	for _, decl := range file.Decls {
+		function, ok := decl.(*ast.FuncDecl)
+		if !ok {
+			continue
+		}
+		name := function.Name.Name
+		if uses[name] == nil { // methods may share a name
+			uses[name] = map[string]bool{}
+		}
+		for node := range ast.Preorder(function.Body) {
+			if id, ok := node.(*ast.Ident); ok {
+				uses[name][id.Name] = true
+			}
+		}
+	}
+	return uses
+}
+
 // TestCIRun checks that .ci/run runs every stage once by default, and fails if any of them fails,
 // also in the background. Stubs replace the work.
 func TestCIRun(t *testing.T) {
 	t.Parallel()
-	script := text(t, ".ci/run")
-	definitions, hasMain := strings.CutSuffix(script, `main "$@"`+"\n")
-	if !hasMain {
-		t.Fatal("the script does not end with a call of main")
-	}
-	steps := append(found(script, `(?m)^(stage_\w+)\(\)`), "build_release")
+	definitions := ciDefinitions(t)
+	steps := append(found(definitions, `(?m)^(stage_\w+)\(\)`), "build_release")
 	run := func(overrides string, stages ...string) (finished []string, err error) {
 		stubs := "install_tools() { :; }\n"
 		for _, step := range steps {

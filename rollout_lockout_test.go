@@ -256,6 +256,7 @@ func (w *expiryWorld) step() {
 // TestExpirySchedules checks that a group counts as expired if, and only if, its instance was
 // running at the expiry, whenever the leader changes.
 func TestExpirySchedules(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
 	random := seededRand(t)
 	for range rounds(200, 20000) {

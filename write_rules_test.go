@@ -14,6 +14,7 @@ import (
 
 // TestParseRule checks which values a rule allows, and which rules are invalid.
 func TestParseRule(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
 	for _, tt := range []struct{ text, allowed, rejected string }{ // values are space-separated
 		{"1..100", "1 20 100 2.5 007", "0 101 -1 twenty 1e1 +5 0x10 1..100 100.01 99999999999999999999"},
