@@ -116,7 +116,7 @@ func TestRolloutConditions(t *testing.T) {
 	passes := func(mutant string) bool {
 		for _, run := range runs {
 			cmd := exec.Command(exe, "-test.run", run.test, "-test.failfast", "-test.short", "-test.parallel", "1", "-test.timeout", "10m")
-			cmd.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1", "CONFMAN_MUTANT="+mutant, "TEST_SCHEDULES="+run.schedules)
+			cmd.Env = append(os.Environ(), "GOGC=400", "GOMAXPROCS=1", "CONFMAN_MUTANT="+mutant, "CONFMAN_MUTANT_SCHEDULES="+run.schedules)
 			if cmd.Run() != nil {
 				return false
 			}
