@@ -349,6 +349,11 @@ func TestCISelectsTests(t *testing.T) {
 	}
 	race := selection("race")
 	integration := selection("integration")
+	for _, name := range []string{"TestFailover", "TestRunRolling", "TestFaults"} {
+		if !race.MatchString(name) {
+			t.Errorf("%s does not run in the stage race", name)
+		}
+	}
 
 	files, _ := filepath.Glob("*_test.go")
 	for _, file := range files {
@@ -360,8 +365,10 @@ func TestCISelectsTests(t *testing.T) {
 			inIntegration := integration.MatchString(name)
 			switch {
 			case !strings.HasPrefix(name, "Test"):
-				if uses["slowTest"] || uses["slowRounds"] {
-					t.Errorf("%s: call slowTest and slowRounds in the test itself, where .ci/run finds them", name)
+				for _, helper := range []string{"slowTest", "slowRounds", "sequentialTest"} {
+					if uses[helper] {
+						t.Errorf("%s: call %s in the test itself, where .ci/run finds it", name, helper)
+					}
 				}
 			case needsTag || uses["slowRounds"]:
 				if !inIntegration {
