@@ -39,12 +39,14 @@ func (s *shell) startForwarder(args ...string) (stop func()) {
 	return stop
 }
 
-// waitForText waits until a file in the shell's directory matches a pattern, and returns the match.
+// waitForText waits until the complete lines of a file in the shell's directory match a pattern,
+// and returns the match.
 func (s *shell) waitForText(name, pattern string) (match string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
 		b, _ := os.ReadFile(filepath.Join(s.dir, name))
-		if match = regexp.MustCompile(pattern).FindString(string(b)); match == "" {
+		lines := completeLines(string(b))
+		if match = regexp.MustCompile(pattern).FindString(lines); match == "" {
 			return fmt.Errorf("%s: got %q, want a match for %q", name, b, pattern)
 		}
 		return nil

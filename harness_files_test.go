@@ -35,6 +35,14 @@ func text(t testing.TB, path string) string {
 	return string(b)
 }
 
+// completeLines returns output without an unfinished last line. Use it to wait for or parse a file
+// that a process is still writing: a reader can see the first part of even a single write. A check
+// for leaked secrets needs all of the output.
+func completeLines(output string) string {
+	end := strings.LastIndexByte(output, '\n') + 1
+	return output[:end]
+}
+
 func writeFile(tb testing.TB, path, text string) {
 	tb.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

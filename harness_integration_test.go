@@ -393,7 +393,8 @@ func (term *terminalSession) typeKeys(text string) {
 // readNotes returns the lines of the session's notes file.
 func (term *terminalSession) readNotes() []string {
 	b, _ := os.ReadFile(filepath.Join(term.dir, "notes"))
-	return strings.FieldsFunc(string(b), func(c rune) bool { return c == '\n' })
+	lines := completeLines(string(b))
+	return strings.FieldsFunc(lines, func(c rune) bool { return c == '\n' })
 }
 
 // waitForNote waits until the notes file contains a line.

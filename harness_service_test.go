@@ -72,7 +72,7 @@ func (svc *service) start() {
 
 func (svc *service) readNotes() []string {
 	b, _ := os.ReadFile(svc.notesFile)
-	return strings.Fields(string(b))
+	return strings.Fields(completeLines(string(b)))
 }
 
 // errorOutput returns the stderr of the supervisor and the child.
@@ -93,11 +93,11 @@ func (svc *service) waitForNote(want string) {
 	})
 }
 
-// waitForStderr waits until stderr contains want.
+// waitForStderr waits until the complete lines of stderr contain want.
 func (svc *service) waitForStderr(want string) {
 	svc.tb.Helper()
 	eventually(svc.tb, waitTimeout, func() error {
-		if got := svc.errorOutput(); !strings.Contains(got, want) {
+		if got := svc.errorOutput(); !strings.Contains(completeLines(got), want) {
 			return fmt.Errorf("got stderr %q, want it to contain %q", got, want)
 		}
 		return nil

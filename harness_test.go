@@ -1009,7 +1009,8 @@ func (n *node) reload() (lines string) {
 	before := len(n.logOutput())
 	n.signal(syscall.SIGHUP)
 	eventually(n.tb, waitTimeout, func() error {
-		if lines = n.logOutput()[before:]; !strings.Contains(lines, logReloaded) && !strings.Contains(lines, logReloadFailed) {
+		lines = completeLines(n.logOutput()[before:])
+		if !strings.Contains(lines, logReloaded) && !strings.Contains(lines, logReloadFailed) {
 			return fmt.Errorf("%s has not logged a reload", n.id)
 		}
 		return nil

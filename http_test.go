@@ -1007,7 +1007,8 @@ func TestHostileRequests(t *testing.T) {
 	if events := n.auditLog(t, ""); len(events) != wantEvents {
 		t.Errorf("got %d audit events, want %d", len(events), wantEvents)
 	}
-	for line := range strings.Lines(n.logOutput()) { // an injected line would lack the timestamp
+	logged := completeLines(n.logOutput())
+	for line := range strings.Lines(logged) { // an injected line would lack the timestamp
 		if !strings.HasPrefix(line, "time=20") || strings.Contains(line, "level=ERROR") {
 			t.Errorf("unexpected log line %q", line)
 		}

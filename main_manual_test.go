@@ -38,7 +38,8 @@ func TestStandaloneFirstStart(t *testing.T) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			out, err := os.ReadFile(n.out)
-			if match = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(string(out)); match == nil {
+			lines := completeLines(string(out))
+			if match = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(lines); match == nil {
 				return fmt.Errorf("no line matches %q in %q (%v)", line, out, err)
 			}
 			return nil
@@ -500,9 +501,14 @@ func (m *manualClient) stop() {
 	<-m.exited
 }
 
+// printed returns the states that the client has finished printing, one per line.
+func (m *manualClient) printed() string {
+	return completeLines(text(m.t, m.output))
+}
+
 // numbers returns each value of the variable NUMBER that the client has printed.
 func (m *manualClient) numbers() (all []int) {
-	for _, match := range regexp.MustCompile(`'NUMBER': '(\d+)'`).FindAllStringSubmatch(text(m.t, m.output), -1) {
+	for _, match := range regexp.MustCompile(`'NUMBER': '(\d+)'`).FindAllStringSubmatch(m.printed(), -1) {
 		number, _ := strconv.Atoi(match[1]) // the pattern matches only digits
 		all = append(all, number)
 	}
@@ -533,6 +539,22 @@ func (m *manualClient) awaitFailure(when string) {
 	}
 }
 
+// TestManualClientUnfinishedLine checks that these tests count a state only once the client has
+// printed all of it.
+func TestManualClientUnfinishedLine(t *testing.T) {
+	t.Parallel()
+	client := &manualClient{t: t, output: filepath.Join(t.TempDir(), "output")}
+	const output = "{'NUMBER': '1', 'SHOP': 'v'}\n{'NUMBER': '2', 'SHOP': 'v'}\n"
+	for length := range len(output) + 1 {
+		written := output[:length]
+		writeFile(t, client.output, written)
+		want := []int{1, 2}[:strings.Count(written, "\n")]
+		if got := client.numbers(); !slices.Equal(got, want) {
+			t.Errorf("%q: got the numbers %v, want %v", written, got, want)
+		}
+	}
+}
+
 // TestManualClientStart checks what the client in docs/http.md starts with: all pages without the
 // secrets, and without a quorum the newer of a stale read and its cache. A 401 stops it.
 func TestManualClientStart(t *testing.T) {
@@ -554,7 +576,7 @@ func TestManualClientStart(t *testing.T) {
 	older, newer := t.TempDir(), t.TempDir()
 	client := startManualClient(t, c, older, key)
 	client.await("at the start", 1)
-	if out := text(t, client.output); strings.Count(out, "'v'") != count || strings.Contains(out, "PASSWORD") {
+	if out := client.printed(); strings.Count(out, "'v'") != count || strings.Contains(out, "PASSWORD") {
 		t.Errorf("got %d of %d values, or a secret: %s", strings.Count(out, "'v'"), count, out[len(out)-100:])
 	}
 	c.deleteAPIKey("shop")

@@ -306,7 +306,8 @@ func TestServerFlags(t *testing.T) {
 			}
 		}
 	}
-	for line := range strings.Lines(n.logOutput()) {
+	logged := completeLines(n.logOutput())
+	for line := range strings.Lines(logged) {
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(line), &doc); err != nil || doc["node"] != n.id || doc["msg"] == "" {
 			t.Errorf("%v: got log line %q, want JSON with node and msg", err, line)

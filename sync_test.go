@@ -1418,11 +1418,12 @@ func (svc *service) stopSync() {
 	}
 }
 
-// waitForLog waits until standard error matches a pattern, and returns the match.
+// waitForLog waits until the complete lines of stderr match a pattern, and returns the match.
 func (svc *service) waitForLog(pattern string) (match string) {
 	svc.tb.Helper()
 	eventually(svc.tb, waitTimeout, func() error {
-		if match = regexp.MustCompile(pattern).FindString(svc.errorOutput()); match == "" {
+		lines := completeLines(svc.errorOutput())
+		if match = regexp.MustCompile(pattern).FindString(lines); match == "" {
 			return fmt.Errorf("no match for %s in the log", pattern)
 		}
 		return nil
