@@ -1147,7 +1147,7 @@ const format4Release = "ee482c3"
 const format5Release = "c9cc66a"
 
 // latestRelease is the release that must be able to share a cluster with this version.
-const latestRelease = "2d1cdcc"
+const latestRelease = "651188fa"
 
 // startWith starts every node with the binary of a release.
 func (c *cluster) startWith(exe string) {
