@@ -19,6 +19,33 @@ func (w *groupWorld) scale(path string, replicas int) {
 	w.spend(time.Minute)
 }
 
+// readinessGate is a patch that gives a workload's pods the readiness gate of a load balancer.
+const readinessGate = `spec: {template: {spec: {readinessGates: [{conditionType: example.com/target-health}]}}}`
+
+// addGate applies readinessGate, and waits for the new pods.
+func (w *groupWorld) addGate(path string) {
+	w.put(path, readinessGate)
+	w.spend(time.Minute)
+}
+
+// awaitReadyPod returns the first pod that becomes ready with a value of A.
+func (w *groupWorld) awaitReadyPod(value string) *fakePod {
+	w.t.Helper()
+	isReady := func(p *fakePod) bool { return p.container.ready && p.container.env["A"] == value }
+	w.await("a ready pod", func() bool { return slices.ContainsFunc(w.pods, isReady) })
+	return w.pods[slices.IndexFunc(w.pods, isReady)]
+}
+
+// wantKept checks that a value of A stays, and that "confman status" would name the workload web.
+func (w *groupWorld) wantKept(value string) {
+	w.t.Helper()
+	w.spend(5 * time.Minute)
+	w.wantData(kubeData{"A": value, "C": "1"})
+	if v := w.verdict(); v.Failing != 1 || !strings.Contains(v.FailingReason, "deployment/web") {
+		w.t.Errorf("got %+v, want the workload named", v)
+	}
+}
+
 // wantRollback waits until the leader has rolled back A, and every pod has the old value.
 func (w *groupWorld) wantRollback() {
 	w.t.Helper()
@@ -157,6 +184,105 @@ func TestSyncRollingUnrelatedTrouble(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			groupTest(t, []string{webPath, dbPath}, func(w *groupWorld) {
 				w.scale(webPath, 3)
+				play(w)
+			})
+		})
+	}
+}
+
+// TestSyncRollingRolloutRestart checks that "kubectl rollout restart" is not taken for a new release.
+func TestSyncRollingRolloutRestart(t *testing.T) {
+	t.Parallel()
+	for _, path := range []string{webPath, dbPath} {
+		for delay := time.Duration(0); delay < 40*time.Second; delay += 6 * time.Second {
+			groupTest(t, []string{path}, func(w *groupWorld) {
+				w.write(shopLayer, "A", "crash")
+				w.spend(delay)
+				w.rolloutRestart(path)
+				w.wantRollback()
+				if d := w.writeNow("SWITCH", "on"); d.Outcome != changePassed {
+					t.Errorf("got %+v for -now after a restart at %v", d, delay)
+				}
+			})
+		}
+	}
+}
+
+// TestSyncRollingReportsKeptData changes the image during a trial, so that sync restores nothing.
+func TestSyncRollingReportsKeptData(t *testing.T) {
+	t.Parallel()
+	for want, repair := range map[string]func(w *groupWorld){
+		"crash": func(w *groupWorld) { w.setImage(webPath, "tolerant") },
+		"2":     func(w *groupWorld) { w.write(shopLayer, "A", "2") },
+	} {
+		groupTest(t, []string{webPath}, func(w *groupWorld) {
+			w.write(shopLayer, "A", "crash")
+			w.spend(8 * time.Second)
+			w.setImage(webPath, "next")
+			w.wantKept("crash")
+			repair(w)
+			w.waitFor(rolloutComplete)
+			w.wantEverywhere(kubeData{"A": want, "C": "1"})
+		})
+	}
+}
+
+// TestSyncRollingReadinessGate has pods whose containers are ready, whatever their gate reports.
+func TestSyncRollingReadinessGate(t *testing.T) {
+	t.Parallel()
+	passes := func(w *groupWorld) {
+		w.waitFor(rolloutComplete)
+		w.wantEverywhere(kubeData{"A": "2", "C": "1"})
+	}
+	for name, play := range map[string]func(w *groupWorld){
+		"a value fails it": func(w *groupWorld) {
+			w.write(shopLayer, "A", "hang")
+			w.await("the gate's name", func() bool { return strings.Contains(w.member.status.Reason, "example.com/target-health") })
+			w.wantRollback()
+		},
+		"it fails in every pod": (*groupWorld).beginOutage,
+		"it fails with and without a change": func(w *groupWorld) {
+			w.write(shopLayer, "A", "2")
+			w.await("a restart", func() bool { return len(w.pods) > 4 })
+			w.isSick = true
+			w.wantKept("2")
+			w.isSick = false
+			passes(w)
+		},
+		"the node of a new pod dies": func(w *groupWorld) {
+			w.checked = func() { w.wantState("starting|running") }
+			w.write(shopLayer, "A", "2")
+			w.awaitReadyPod("2").isSick = true
+			passes(w)
+		},
+		"the node of the only pod dies": func(w *groupWorld) {
+			w.scale(webPath, 1)
+			w.write(shopLayer, "A", "2")
+			pod := w.awaitReadyPod("2")
+			pod.isSick = true
+			w.wantKept("2")
+			w.wantLogged("restoring", 0)
+			w.await("an outage", w.leader.isInOutage)
+			w.remove(pod)
+			passes(w)
+		},
+		"it passed only before the container's last start": func(w *groupWorld) {
+			w.write(shopLayer, "A", "2")
+			pod := w.awaitReadyPod("2")
+			pod.isSick = true
+			pod.container.crash()
+			w.wantRollback()
+		},
+		"a node dies during a bad change": func(w *groupWorld) {
+			w.podsOf(webPath)[0].isSick = true
+			w.write(shopLayer, "A", "hang")
+			w.await("a rollback", func() bool { return w.rollbacks > 0 })
+			w.wantData(kubeData{"A": "1", "C": "1"})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			groupTest(t, []string{webPath}, func(w *groupWorld) {
+				w.addGate(webPath)
 				play(w)
 			})
 		})
@@ -452,8 +578,8 @@ type syncSchedule struct {
 	isMisled    bool
 }
 
-// TestSyncRollingRandomSchedules mixes changes and faults with scaling, evictions, and slow and
-// pending pods. It checks against the containers that:
+// TestSyncRollingRandomSchedules mixes changes and faults with scaling, evictions, restarts, readiness
+// gates, and slow and pending pods. It checks against the containers that:
 //
 //   - The leader passes no bad value, and rolls each back unless a workload was down.
 //   - Churn alone restores no data.
@@ -469,6 +595,9 @@ func TestSyncRollingRandomSchedules(t *testing.T) {
 		paths := pickOne(random, []string{webPath}, []string{dbPath}, []string{webPath, dbPath})
 		groupsTest(t, pickOne(random, oneObject, twoObjects), paths, func(w *groupWorld) {
 			s := &syncSchedule{groupWorld: w, random: random, paths: paths, bad: pickOne(random, "", "crash", "crash", "hang")}
+			if random.IntN(3) == 0 {
+				w.addGate(pickOne(random, paths...))
+			}
 			w.spend(time.Minute)
 			w.checked = s.checkPass
 			w.onEviction = s.checkEviction
@@ -486,7 +615,7 @@ func TestSyncRollingRandomSchedules(t *testing.T) {
 func (s *syncSchedule) churn() {
 	for range s.random.IntN(3) {
 		path := pickOne(s.random, s.paths...)
-		switch s.random.IntN(4) {
+		switch s.random.IntN(5) {
 		case 0:
 			replicas := 2 + s.random.IntN(5)
 			s.put(path, "spec: {replicas: %d}", replicas)
@@ -503,6 +632,9 @@ func (s *syncSchedule) churn() {
 		case 3:
 			s.fullUntil = time.Now().Add(5 * time.Second << s.random.IntN(6))
 			s.sync.log.printf("(no node has room for %v)", time.Until(s.fullUntil))
+		case 4:
+			s.rolloutRestart(path)
+			s.sync.log.printf("(%s is restarted)", path)
 		}
 	}
 }

@@ -165,10 +165,13 @@ func (k *fakeKubernetes) merge(path string, patch kubeFields) {
 // It crashes if any value is "crash", and stays unready if any is "hang", unless its image is
 // "tolerant". The image "broken" always crashes. With the value "pull" the image is missing, and
 // with "pending" the pod is never scheduled.
+//
+// If its pod has a readiness gate, the container has no readiness probe, and the gate fails instead.
 type fakeContainer struct {
 	image  string
 	env    kubeData // as of the last start
 	starts int
+	gate   string // the condition of its pod's readiness gate, if there is one
 
 	running, ready, doomed bool
 	started                bool      // any startup probe has succeeded
@@ -187,6 +190,9 @@ func (c *fakeContainer) has(value string) bool {
 
 // step advances the container to the present. During an outage, every start ends in a crash.
 func (c *fakeContainer) step(spec podSpec, read func(kubeName) kubeData, outage bool) {
+	for _, gate := range spec.ReadinessGates {
+		c.gate = gate.ConditionType
+	}
 	switch age := time.Since(c.since); {
 	case c.running && c.doomed && age >= time.Second:
 		c.crash()
@@ -282,8 +288,12 @@ func (c *fakeContainer) podStatus() kubeFields {
 	if c.ready {
 		ready = "True"
 	}
-	condition := kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": nodeTime}
-	return kubeFields{"phase": phase, "containerStatuses": []any{status}, "conditions": []any{condition}}
+	conditions := []any{kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": nodeTime}}
+	if c.gate != "" && c.running {
+		status["ready"] = true
+		conditions = append(conditions, kubeFields{"type": c.gate, "status": ready})
+	}
+	return kubeFields{"phase": phase, "containerStatuses": []any{status}, "conditions": conditions}
 }
 
 // A fakeCluster runs the controllers and the kubelet for a fakeKubernetes.

@@ -214,7 +214,7 @@ func (w *syncedWorkload) crashWith(o *syncedObject) string {
 	for _, p := range w.pods {
 		for _, c := range p.containers {
 			if p.isCurrent(o) && c.keepsCrashing() {
-				return w.describeFailure(c)
+				return p.describeFailure(c)
 			}
 		}
 	}

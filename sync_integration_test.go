@@ -973,6 +973,27 @@ func TestKubernetesSyncRolling(t *testing.T) {
 			s.sync.waitForLog("deleted pod/db-1")
 		},
 
+		"kubectl rollout restart follows a crashing value": func(s *rollingScene) {
+			s.add(kubeDeployment, "web", "replicas: 2", webSecret)
+			s.startRolling("secret/web NS")
+			s.cluster.leader().put(s.t, s.ns, "A", "crash")
+			s.waitStarts(1, "crash")
+			kubectl(s.t, "-n", s.ns, "rollout", "restart", "deployment/web")
+			s.waitRollback("1")
+			s.change(0, "1 of 1", "set SWITCH=on -now")
+		},
+
+		"a value fails a readiness gate": func(s *rollingScene) {
+			s.add(kubeDeployment, "web", "replicas: 2, progressDeadlineSeconds: 30", webSecret)
+			s.send("PATCH", "deployment/web", readinessGate)
+			s.startRolling("secret/web NS")
+			s.waitAvailable()
+			s.cluster.leader().put(s.t, s.ns, "A", "hang")
+			s.sync.waitForLog("restoring")
+			s.waitRollback("1")
+			s.beginOutage()
+		},
+
 		"the overlay of the guide": func(s *rollingScene) {
 			overlay := found(text(s.t, "docs/kubernetes.md"), `(?s)kustomization.yaml <<'END'\n(.*?)END`)[0]
 			overlay = strings.NewReplacer("namespace: shop", "namespace: "+s.ns, "confman.confman.svc", "elsewhere.example.com").Replace(overlay)

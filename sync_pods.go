@@ -114,9 +114,13 @@ type syncedPod struct {
 	kubePod
 	owner      *syncedWorkload // nil if it belongs to none, as the pod of a Job
 	containers []*syncedContainer
+
+	passedGates map[string]bool // the readiness gates that have passed since a container last started
+	failingGate string          // the one that keeps the pod unready although its containers are ready
 }
 
-// A syncedContainer is what sync has seen of a container.
+// A syncedContainer is what sync has seen of a container. A running one is Ready only while its pod has
+// no failingGate.
 type syncedContainer struct {
 	containerStatus
 	spec podContainer
@@ -202,6 +206,7 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 	p.kubePod = listed
 	from := listed.Metadata.CreationTimestamp
 	if p.containers == nil {
+		p.passedGates = map[string]bool{}
 		for _, spec := range listed.Spec.containers() {
 			p.containers = append(p.containers, &syncedContainer{spec: spec})
 		}
@@ -217,6 +222,14 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 			}
 			c.ready = time.Time{}
 			c.run = containerRun{c.starts(), from, date, time.Now(), map[*syncedObject][]*dataPeriod{}}
+			clear(p.passedGates)
+		}
+	}
+
+	p.readGates()
+	for _, c := range p.containers {
+		if p.failingGate != "" && c.State.Running != nil {
+			c.Ready = false
 		}
 		if exit := cmp.Or(c.State.Terminated, c.LastState.Terminated); exit != nil {
 			c.exit = exitStatus(exit.ExitCode)
@@ -239,6 +252,27 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 		}
 	}
 }
+
+// readGates reads the conditions that the pod's readiness gates name. Of several that fail, it prefers
+// one that has never passed.
+func (p *syncedPod) readGates() {
+	p.failingGate = ""
+	if !p.isReady() { // the conditions may describe an earlier run
+		return
+	}
+	for _, gate := range p.Spec.ReadinessGates {
+		name := gate.ConditionType
+		if p.Status.Conditions.get(name).Status == "True" {
+			p.passedGates[name] = true
+		} else if p.failingGate == "" || p.hasLostGate() {
+			p.failingGate = name
+		}
+	}
+}
+
+// hasLostGate reports whether the pod is unready only because of readiness gates that had passed. That
+// accuses no change, because a dead node fails a gate too, and leaves its containers ready.
+func (p *syncedPod) hasLostGate() bool { return p.passedGates[p.failingGate] }
 
 // observe looks up what each new container has read from some objects, which have just been read.
 func (s *syncer) observe(objects []*syncedObject) {

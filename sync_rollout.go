@@ -31,6 +31,9 @@ import (
 const (
 	rollingSuffix = " rolling"
 
+	// restartAnnotation is what "kubectl rollout restart" sets in a pod template.
+	restartAnnotation = "kubectl.kubernetes.io/restartedAt"
+
 	// defaultProgressDeadline applies to the kinds of workload that have no such field.
 	defaultProgressDeadline = 10 * time.Minute
 
@@ -65,6 +68,7 @@ type workloadTrial struct {
 	isRepair   bool   // no data has changed, so the next change begins a trial of its own
 	overtaken  bool   // someone else has changed the template since
 	failure    string // the evidence that has not led to a restore; new data or a new template clears it
+	kept       string // a failure in the last pass that accuses no change, and why it does not
 
 	progress  trialProgress // since the last restart
 	corrected []*dataPeriod // the periods whose stale pods have had a restart
@@ -144,6 +148,7 @@ func (s *syncer) judge(w *syncedWorkload) {
 	if t == nil {
 		return
 	}
+	t.kept = ""
 
 	// A new template, such as a new image, may be the cause of any failure from now on.
 	if w.templateID() != t.template {
@@ -188,15 +193,21 @@ func (s *syncer) judge(w *syncedWorkload) {
 func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	w := p.owner
 	t := w.trial
-	reason := w.describeFailure(c)
+	reason := p.describeFailure(c)
+
+	// A dead node does not hold up a trial that the other pods pass.
+	if p.hasLostGate() && w.isAvailable() && w.countPassed() > 0 {
+		c.excused = true
+		return false
+	}
 	if t.overtaken {
-		s.log.problem("%s; keeping the data, because the pod template has changed since", reason)
+		t.kept = reason + "; keeping the data, because the pod template has changed since"
 		return false
 	}
 
 	// Undo a change, unless the workload was broken before it, or had long been healthy with it.
 	isLate := t.progress.passed > 0 && c.unready.Sub(t.progress.advanced) > w.progressDeadline()
-	mayRestore := t.wasWorking && !isLate
+	mayRestore := t.wasWorking && !isLate && !p.hasLostGate()
 	if mayRestore && s.restore(p, c) {
 		return true
 	}
@@ -204,7 +215,7 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	// One sick pod among healthy ones with the same data says nothing for a change that none of
 	// them has.
 	startedBeforeRestart := c.run.number == c.ignored
-	isBystander := startedBeforeRestart && w.hasWitness()
+	isBystander := (startedBeforeRestart || p.hasLostGate()) && w.hasWitness()
 	if isBystander && t.hasAny((*syncedObject).isWithheld) {
 		c.excused = true
 		return false
@@ -215,9 +226,12 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 		return true
 	}
 
-	if isLate {
-		s.log.problem("%s; keeping the data, because pods had passed with it long before", reason)
-	} else {
+	switch {
+	case p.hasLostGate():
+		t.kept = reason + "; keeping the data, because the gate had passed with it"
+	case isLate:
+		t.kept = reason + "; keeping the data, because pods had passed with it long before"
+	default:
 		t.failure = reason
 	}
 	return false
@@ -233,7 +247,11 @@ func (w *syncedWorkload) failedContainer(p *syncedPod) *syncedContainer {
 	return nil
 }
 
-func (w *syncedWorkload) describeFailure(c *syncedContainer) string {
+func (p *syncedPod) describeFailure(c *syncedContainer) string {
+	w := p.owner
+	if p.failingGate != "" && !c.keepsCrashing() {
+		return fmt.Sprintf("%s, readiness gate %s: %s", w, p.failingGate, c.failure(w.progressDeadline()))
+	}
 	return fmt.Sprintf("%s, container %s: %s", w, c.Name, c.failure(w.progressDeadline()))
 }
 
@@ -334,7 +352,7 @@ func (s *syncer) restore(p *syncedPod, c *syncedContainer) bool {
 		suspects = s.newestSuspects(p, originOverride)
 	}
 	w := p.owner
-	reason := w.describeFailure(c)
+	reason := p.describeFailure(c)
 	for _, o := range suspects {
 		s.log.printf("%s: %s; restoring the previous data until the next change", o.object, reason)
 		o.data = w.trial.fallbackOf(o)
@@ -681,7 +699,7 @@ func (s *syncer) isDraining(w *syncedWorkload, o *syncedObject) bool {
 	return slices.ContainsFunc(w.leaving, func(p *syncedPod) bool { return p.keptData(o, 0) != nil && !s.isOverdue(p) })
 }
 
-// failureOf returns why a workload does not get an object's data, or "".
+// failureOf returns why a workload does not get an object's data or fails with it, or "".
 func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 	t := w.trial
 	if !t.has(o) {
@@ -706,7 +724,7 @@ func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 			return fmt.Sprintf("%s does not replace its unready pod; run: kubectl -n %s delete pod %s", w, s.kube.namespace, p.Metadata.Name)
 		}
 	}
-	return ""
+	return t.kept
 }
 
 // isStuckAt reports whether a stale pod blocks a StatefulSet, which waits for a pod to become ready
@@ -775,11 +793,12 @@ func (w kubeWorkload) canTry() bool {
 	return w.isRestartable() && desired > w.Spec.UpdateStrategy.RollingUpdate.Partition
 }
 
-// templateID changes whenever the pod template does, except for the marks.
+// templateID changes whenever the pod template does, except for the annotations that only restart pods.
 func (w kubeWorkload) templateID() string {
 	template := w.Spec.Template
 	annotations := maps.Clone(template.Metadata.Annotations)
 	maps.DeleteFunc(annotations, func(key, _ string) bool { return strings.Contains(key, ".confman/") })
+	delete(annotations, restartAnnotation)
 	return fmt.Sprintf("%x %q %q", template.digest, template.Metadata.Labels, annotations)
 }
 

@@ -183,6 +183,11 @@ func (w *syncWorld) setImage(path, image string) {
 	w.put(path, `spec: {template: {spec: {containers: [{name: app, image: %s, envFrom: [%s]}]}}}`, image, sources)
 }
 
+// rolloutRestart does what "kubectl rollout restart" does.
+func (w *syncWorld) rolloutRestart(path string) {
+	w.put(path, `spec: {template: {metadata: {annotations: {kubectl.kubernetes.io/restartedAt: "%s"}}}}`, time.Now())
+}
+
 // replace removes what sync has added to a workload, as "kubectl replace" does.
 func (w *syncWorld) replace(path string) {
 	w.put(path, `{metadata: {annotations: null}, spec: {template: {metadata: null}}}`)
@@ -707,10 +712,10 @@ func TestSyncRestores(t *testing.T) {
 		w.wantState("failed")
 		w.wantData(kubeData{"A": want})
 	}
-	keeps := func(w *syncWorld, want string) {
+	keeps := func(w *syncWorld, want, state string) {
 		w.t.Helper()
 		w.run(3 * time.Minute)
-		w.wantState("starting")
+		w.wantState(state)
 		w.wantData(kubeData{"A": want})
 		w.wantLogged("restoring", 0)
 	}
@@ -808,14 +813,14 @@ func TestSyncRestores(t *testing.T) {
 			w.settle()
 			delete(w.api.objects, "secrets/other")
 			w.set("A=2")
-			keeps(w, "2")
+			keeps(w, "2", "starting")
 			w.put("secrets/other", "data: {B: eA==}")
 			w.wantOutcome("running")
 		},
 		"an image cannot be pulled": func(w *syncWorld) {
 			w.deploy(webPath)
 			w.set("A=pull")
-			keeps(w, "pull")
+			keeps(w, "pull", "starting")
 			if pause := w.pass(); pause < 5*time.Second {
 				w.t.Errorf("got a pause of %v in a stuck rollout", pause)
 			}
@@ -825,15 +830,17 @@ func TestSyncRestores(t *testing.T) {
 			defer w.keepsPods(workerPath)()
 			w.capacity = 0
 			w.setImage(webPath, "broken")
-			keeps(w, "rotated")
+			keeps(w, "rotated", "failed: deployment/web")
 			w.wantLogged("template has changed", 1)
+			w.setImage(webPath, "fixed")
+			w.until("running", func() bool { return w.state() == stateRunning })
 		},
 		"an outage follows the deadline": func(w *syncWorld) {
 			withPendingPods(w, 1)
 			w.run(time.Minute)
 			w.outage = true
 			w.podsOf(webPath)[0].container.crash()
-			keeps(w, "rotated")
+			keeps(w, "rotated", "failed: deployment/web")
 			w.wantLogged("keeping the data", 1)
 		},
 		"an outage and a broken image follow a pass": func(w *syncWorld) {
