@@ -12,6 +12,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -205,10 +206,18 @@ type expander struct {
 	notes             []string        // see valueExpansion.note
 	started, finished map[string]bool // by key
 	inserted          int             // bytes so far
+	substitutions     map[substitution]bool
 }
 
+// A substitution is a reference that has been replaced. Both fields are keys of a nameScope, except
+// that source is the name in the reference if there is no such setting.
+type substitution struct{ source, target string }
+
 func newExpander(s nameScope) *expander {
-	return &expander{nameScope: s, maxValue: maxExpandedValue, started: map[string]bool{}, finished: map[string]bool{}}
+	return &expander{
+		nameScope: s, maxValue: maxExpandedValue,
+		started: map[string]bool{}, finished: map[string]bool{}, substitutions: map[substitution]bool{},
+	}
 }
 
 // overriddenMark separates the parts of the key under which an expander holds an overridden value.
@@ -309,6 +318,10 @@ func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ erro
 	if e.isHyphenatedName(ref) {
 		e.note(noteHyphen)
 	}
+	target, _, _ := strings.Cut(e.key, overriddenMark)
+	source := cmp.Or(e.keys[ref.name], ref.name)
+	e.substitutions[substitution{source, target}] = true
+
 	other, exists, err := e.find(e.key, ref.name)
 	switch {
 	case err != nil:

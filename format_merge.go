@@ -98,6 +98,8 @@ type merger struct {
 	isDotnet bool                  // letter case is ignored, and a key can change an item of an array
 	values   map[string]layerValue // by the spelling of the earliest layer
 	notes    []string
+
+	substitutions []substitution // made by -expand
 }
 
 func (m *merger) id(key string) string {

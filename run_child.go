@@ -59,7 +59,7 @@ func overriddenVariables(command []string, env map[string]string) (names []strin
 	for name, value := range env {
 		inherited, ok := os.LookupEnv(name)
 		isOverridden := ok && inherited != value
-		if isOverridden && !setsVariable(command, name) {
+		if isOverridden && !slices.Contains(assignedVariables(command), name) {
 			names = append(names, name)
 		}
 	}
@@ -67,21 +67,25 @@ func overriddenVariables(command []string, env map[string]string) (names []strin
 	return names
 }
 
-// setsVariable reports whether a command starts with "env", and an assignment to name.
-func setsVariable(command []string, name string) bool {
+// assignedVariables returns the names that a command assigns, if it starts with "env".
+func assignedVariables(command []string) (names []string) {
 	if filepath.Base(command[0]) != "env" {
-		return false
+		return nil
 	}
-	for _, arg := range command[1:] {
-		assigned, _, isAssignment := strings.Cut(arg, "=")
-		if !isAssignment {
-			break
-		}
-		if assigned == name {
-			return true
+	for i := 1; i < len(command); i++ {
+		arg := command[i]
+		name, _, isAssignment := strings.Cut(arg, "=")
+		switch {
+		case slices.Contains([]string{"-C", "--chdir", "-u", "--unset"}, arg):
+			i++ // skip the option's value
+		case strings.HasPrefix(arg, "-"):
+		case isAssignment:
+			names = append(names, name)
+		default:
+			return names
 		}
 	}
-	return false
+	return names
 }
 
 // lookPathIn searches the directories in path for command. It returns command if there is no match.

@@ -106,6 +106,7 @@ func (x *expander) expandInto(m *merger) error {
 		m.values[key] = x.values[key]
 	}
 	m.notes = append(m.notes, limitMessages(uniqueStrings(x.notes))...)
+	m.substitutions = slices.Collect(maps.Keys(x.substitutions))
 	return nil
 }
 
@@ -116,12 +117,38 @@ func (ls layers) expandEnv(o *output) error {
 		return err
 	}
 	o.notes = append(o.notes, m.notes...)
+	o.substitutions = m.substitutions
 	o.limited = map[string]bool{}
 	for name, v := range m.values {
 		o.env[name] = v.Value
 		o.limited[name] = v.isLimited
 	}
 	return nil
+}
+
+// assignmentNotes warns about each variable that a command assigns with "env" after -expand has
+// substituted it into a value that the command does not assign.
+func (ls layers) assignmentNotes(command []string) (notes []string) {
+	assigned := assignedVariables(command)
+	if assigned == nil {
+		return nil
+	}
+	spellings := func(key string) []string { return []string{envName(key), dotnetKey(key)} }
+	substitutions := ls.output().substitutions
+	for _, name := range assigned {
+		var targets []string
+		for _, s := range substitutions {
+			if slices.Contains(spellings(s.source), name) && !containsAny(spellings(s.target), assigned) {
+				targets = append(targets, s.target)
+			}
+		}
+		if targets != nil {
+			slices.Sort(targets)
+			const format = `"env" sets %s after -expand has substituted it; override these too: %s`
+			notes = append(notes, fmt.Sprintf(format, name, joinKeys(slices.Compact(targets))))
+		}
+	}
+	return notes
 }
 
 // referringKeys returns the stored keys whose values -expand would fill in from other settings.

@@ -111,7 +111,8 @@ type output struct {
 	notes []string                // warnings about the merge
 	err   error                   // why it is incomplete
 
-	limited map[string]bool // with -expand, the variables that hold text from a layer under -allow
+	limited       map[string]bool // with -expand, the variables that hold text from a layer under -allow
+	substitutions []substitution  // made by -expand
 }
 
 // output merges the layers, which must have been decrypted.
@@ -141,6 +142,7 @@ func (ls layers) output() output {
 			values, o.err = m.typedValues()
 		}
 		o.notes = slices.Concat(o.notes, m.notes, m.unreadKeyNotes(path))
+		o.substitutions = append(o.substitutions, m.substitutions...)
 		return values
 	}
 	for i, f := range d.files {
