@@ -1204,7 +1204,7 @@ func TestConsoleAPIKeys(t *testing.T) {
 		t.Errorf("the API key expires in %.1f days, want 90", days)
 	}
 	if !strings.HasSuffix(link, "/#key="+key) || share != "confman share -always 'shop-*' web age1..." ||
-		!strings.HasSuffix(run, "CONFMAN_KEY="+key+"\nconfman run -rolling shop-dev -- ./server") {
+		!strings.Contains(run, "CONFMAN_KEY="+key+"\nconfman run -rolling -probe ") {
 		t.Errorf("got the next steps %q", blocks[1:])
 	}
 	p.click("Done")
@@ -1276,6 +1276,29 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.waitText("updated API key web Role reader → admin", ".change")
 	p.waitText("updated API key web Role admin → reader Namespaces shop-* → all Also reads common → nothing", ".change")
 	p.waitText("created API key root Role admin", ".change")
+
+	// The suggested command names a namespace only if the API key has no other.
+	p.visit("#/-/access")
+	for i, tc := range []struct{ allowed, reads, want string }{
+		{"shop-*", "", "NAMESPACES"},
+		{"common,shop-dev", "", "NAMESPACES"},
+		{"shop-dev", "common", "NAMESPACES"},
+		{"shop-dev", "", "shop-dev"},
+	} {
+		name := fmt.Sprint("service-", i)
+		p.click("New API key")
+		p.fill("API key name", name)
+		p.choose("Role", "admin")
+		p.fill("Allowed namespaces", tc.allowed)
+		if tc.reads != "" {
+			p.fill("Additional read-only namespaces", tc.reads)
+		}
+		p.click("Review")
+		p.click("Create")
+		p.waitText(tc.want+" -- ./server", "#dialog")
+		p.closeDialog()
+		p.waitText(name, "tbody")
+	}
 
 	// While a node is down, an API key that seems unused may not be.
 	c.putAPIKey("idle", `{"role":"reader"}`)

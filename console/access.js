@@ -7,8 +7,8 @@ import {getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, filterField, matcher, pagedTable, pageHeader,
   recordCell, openDialog, cancelButton, submitButton, showError} from './components.js'
 import {state, grantsOf, isUnrestrictedAdmin} from './state.js'
-import {isSystem, matchesPattern, patternsOverlap, namesNamespace} from './services.js'
-import {ago, count, longDate, mono, number, runCommand, shellWord} from './format.js'
+import {matchesPattern, patternsOverlap, namesNamespace} from './services.js'
+import {ago, count, longDate, mono, number, runCommand, runHint, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -274,13 +274,12 @@ function showNewKey(issued) {
     })
   }
   const url = new URL('.', location.href).href, name = issued.principal || issued.name
-  const isAllowed = ({path}) => issued.namespaces?.some(pattern => matchesPattern(pattern, path))
-  const ns = [...state.namespaces.values()].find(ns => !isSystem(ns) && isAllowed(ns))?.path ??
-    issued.namespaces?.find(ns => !ns.includes('*')) ?? 'NAMESPACE'
+  const patterns = grantsOf(issued).flatMap(grant => grant.namespaces ?? '*')
+  const hasOneNamespace = new Set(patterns).size === 1 && !patterns[0].includes('*')
   const run = [
     'export CONFMAN_URL=' + shellWord(url.slice(0, -1)),
     'export CONFMAN_KEY=' + issued.key,
-    runCommand(ns),
+    runCommand(hasOneNamespace ? patterns[0] : 'NAMESPACES'),
   ]
   const step = (text, code, label) => [h('p', text), codeBlock(code, label)]
   const share = (patterns, label) => {
@@ -304,6 +303,8 @@ function showNewKey(issued) {
           'keygen command'),
         share(issued.namespaces, 'share command'),
         step('Then start it on that host.', run.join('\n'), 'run commands'),
+        h('p.hint', runHint, !hasOneNamespace &&
+          [' Replace NAMESPACES with its layers, such as ', mono('common,shop'), '. Later ones take precedence.']),
         location.protocol === 'https:' &&
           h('p.hint', 'If the cluster has its own CA, also set ', mono('CONFMAN_CA'), ' to its certificate file.')),
     ],

@@ -10,7 +10,7 @@ import {ignoreOutage} from './store.js'
 import {badge, button, callout, codeBlock, disclosure, emptyState, filterField, linkButton, matcher, pagedList,
   pagedTable, recordCell, changeLink} from './components.js'
 import {state, on, canRead, viewHref} from './state.js'
-import {ago, clockTime, count, mono, number, runCommand} from './format.js'
+import {ago, clockTime, count, mono, number, runCommand, runHint} from './format.js'
 import {h, patch, renderList, sleep} from './dom.js'
 
 // The label and the tone of each state of a report, with the most urgent first.
@@ -167,7 +167,7 @@ export async function applicationsView(route, signal) {
   const empty = h('div.card', emptyState('grid', 'No applications are reporting',
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
-    codeBlock(runCommand(ns))))
+    codeBlock(runCommand(ns)), h('p.hint', runHint)))
   let instances = {items: [], groups: [], lockedOut: [], rollbacks: [], known: true}
   let view // what the cards show, apart from their groups
 

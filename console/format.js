@@ -114,5 +114,7 @@ export const shellQuote = text => `'${text.replaceAll("'", `'\\''`)}'`
 /** Quotes a text only if a shell needs that. */
 export const shellWord = text => /^[\w./:@-]+$/.test(text) ? text : shellQuote(text)
 
-/** Returns an example of the command that starts a service with the settings of a namespace. */
-export const runCommand = ns => `confman run -rolling ${ns} -- ./server`
+/** Returns an example of the command that starts a service with the settings of some layers. */
+export const runCommand = layers => `confman run -rolling -probe http://127.0.0.1:8000/health ${layers} -- ./server`
+
+export const runHint = 'Use your application’s own command, and a URL that fails if its settings are wrong.'

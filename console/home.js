@@ -9,7 +9,7 @@ import {button, linkButton, codeBlock, emptyState, field, filterField, icon, mat
   pageHeader} from './components.js'
 import {state, on, isAdmin, canEditSome, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
 import {groupServices, isProduction, isSystem, settingCount} from './services.js'
-import {count, mono, number, runCommand} from './format.js'
+import {count, mono, number, runCommand, runHint} from './format.js'
 import {h, fill, patch, lazy, coalesce} from './dom.js'
 
 const {newSetting} = lazy('./actions.js')
@@ -117,5 +117,6 @@ function welcome() {
       step('Or import it from a shell', codeBlock(`confman import ${ns} .env`)),
       step('Or add a setting with the HTTP API',
         codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
-      step('Then start your application with its settings', codeBlock(runCommand(ns), 'run command'))))
+      step('Then start your application with its settings', codeBlock(runCommand(ns), 'run command'),
+        h('p.hint', runHint))))
 }
