@@ -36,8 +36,13 @@ func parserFor(t *testing.T, f fileFormat) realParser {
 	return realParser{requireTool(t, "/usr/bin/python3"), "testdata/parsers/parse.py"} // has Debian's PyYAML
 }
 
-// buildASPNETParser calls the C# compiler directly, which is several times faster than dotnet build.
 func buildASPNETParser(t *testing.T) realParser {
+	return realParser{requireTool(t, "dotnet"), buildASPNET(t, "testdata/parsers/Parse.cs", "parse")}
+}
+
+// buildASPNET compiles a source file, and returns the path of NAME.dll. It calls the C# compiler
+// directly, which is several times faster than dotnet build.
+func buildASPNET(t *testing.T, source, name string) string {
 	dotnet, err := filepath.EvalSymlinks(requireTool(t, "dotnet"))
 	if err != nil {
 		t.Fatal(err)
@@ -50,16 +55,16 @@ func buildASPNETParser(t *testing.T) realParser {
 		return paths
 	}
 	dir := t.TempDir()
-	program := filepath.Join(dir, "parse.dll")
-	args := []string{glob("sdk/*/Roslyn/bincore/csc.dll")[0], "-nologo", "-out:" + program, "testdata/parsers/Parse.cs"}
+	program := filepath.Join(dir, name+".dll")
+	args := []string{glob("sdk/*/Roslyn/bincore/csc.dll")[0], "-nologo", "-out:" + program, source}
 	for _, library := range glob("packs/*.App.Ref/*/ref/*/*.dll") {
 		args = append(args, "-r:"+library)
 	}
 	runOrFail(t, dotnet, args...)
-	writeFile(t, filepath.Join(dir, "parse.runtimeconfig.json"), fmt.Sprintf(
+	writeFile(t, filepath.Join(dir, name+".runtimeconfig.json"), fmt.Sprintf(
 		`{"runtimeOptions": {"framework": {"name": "Microsoft.AspNetCore.App", "version": %q}}}`,
 		filepath.Base(glob("shared/Microsoft.AspNetCore.App/*")[0])))
-	return realParser{dotnet, program}
+	return program
 }
 
 func (p realParser) parse(t *testing.T, paths []string) []string {

@@ -155,11 +155,11 @@ const firstWeekScript = "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMa
 set +e
 unset CI
 mkdir -p laptop/shop server /etc/cron.d
-printf '%s\n' DB_NAME=shop DB_POOL=10 DB_PASSWORD=dev-password >laptop/shop/.env
-printf '%s\n' DB_NAME=shop DB_POOL=50 DB_PASSWORD=production-password >laptop/shop/.env.production
-printf '#!/bin/sh\necho $DB_PASSWORD $DB_NAME $DB_POOL >>received\n' >npm
+printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=10 DB_PASSWORD=dev-password >laptop/shop/.env
+printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=50 DB_PASSWORD=production-password >laptop/shop/.env.production
+printf '#!/bin/sh\necho $DB_PASSWORD $DATABASE_URL $DB_POOL >>received\n' >npm
 chmod +x npm
-mv /usr/local/bin/shop /usr/local/bin/npm # the server's
+sed s/8000/3000/ /usr/local/bin/shop | install /dev/stdin /usr/local/bin/npm # the server's
 printed=$PWD/printed
 onLaptop() { HOME=$REPOSITORY/laptop; cd ~/shop; }
 onServer() { HOME=$REPOSITORY/server; cd; }
@@ -270,7 +270,12 @@ ssh() { on "$1" "${*:2}"; }
 `
 
 // shopProgramScript creates the example service of docs/run.md.
-const shopProgramScript = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
+const shopProgramScript = `install -D /dev/null /usr/share/shop/health
+cat >/usr/local/bin/shop <<'END'
+#!/bin/sh
+echo "$GREETING, the password has ${#DB_PASSWORD} characters"
+exec busybox httpd -f -p 127.0.0.1:8000 -h /usr/share/shop
+END
 chmod +x /usr/local/bin/shop
 `
 

@@ -692,13 +692,13 @@ func TestKubernetesRecipes(t *testing.T) {
 		if _, err := cmd.parseArgs(act, line[1:]); err != nil {
 			t.Errorf("confman %q: %v", line, err)
 		}
-		if !slices.Contains(line, "-rolling") {
-			t.Errorf("confman %q lacks -rolling", line)
+		if !containsAny(line, []string{"-rolling", "-last-good"}) {
+			t.Errorf("confman %q lacks -rolling or -last-good", line)
 		}
 		lines = append(lines, line)
 	}
-	if len(lines) != 5 {
-		t.Errorf("got the commands %q, want three of sync and two of run", lines)
+	if len(lines) != 6 {
+		t.Errorf("got the commands %q, want three of sync and three of run", lines)
 	}
 	if !strings.Contains(manifest, "command: [/usr/local/bin/confman]") {
 		t.Error("deploy/sync.yaml keeps the image's entry point, which starts a server")
@@ -719,6 +719,28 @@ func TestKubernetesRecipes(t *testing.T) {
 		}
 		if strings.Contains(pod, "secret: {name: confman}") {
 			t.Errorf("a client mounts the servers' Secret:\n%s", pod)
+		}
+	}
+}
+
+// TestRecipesHaveChecks covers the commands for a service that TestRecipes cannot run too. It skips
+// the exercises, whose application is sleep.
+func TestRecipesHaveChecks(t *testing.T) {
+	t.Parallel()
+	all := strings.ReplaceAll(manual(t), "\\\n", "") + text(t, "console/format.js")
+	for _, e := range runSubcommand.examples {
+		all += "\nconfman " + e.line
+	}
+	commands := found(all, `(confman[", ]+run[", ]+(?:-.*[" ])?-rolling[", ].*)`)
+	if len(commands) == 0 {
+		t.Fatal("the pattern matches no command")
+	}
+	for _, command := range commands {
+		if !strings.Contains(command, "-probe") && !strings.Contains(command, "sleep 600") {
+			t.Errorf("no -probe in %s", command)
+		}
+		if strings.Contains(command, " -signal") && !strings.Contains(command, "-validate") {
+			t.Errorf("nothing checks the reload in %s", command)
 		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -111,6 +110,7 @@ until grep -q '^hello, the password has 32 characters' /run/shop.log; do sleep 0
 confman set shop-production GREETING=again
 until grep -q '^again, the password' /run/shop.log; do sleep 0.1; done
 systemctl is-active shop
+systemctl stop shop # frees its port
 
 key=$(confman key add units)
 confman set web LEVEL=0
@@ -1273,74 +1273,6 @@ func checkRollingUpdate(t *testing.T, level string, killLeader bool, healthy tim
 		t.Errorf("at worst %d instances were up, want 3", got)
 	}
 	return true
-}
-
-// TestRunNginx follows the manual's recipe with a real nginx.
-func TestRunNginx(t *testing.T) {
-	t.Parallel()
-	nginx := requireTool(t, "nginx")
-	n := sharedNode(t)
-	ns := "run-nginx"
-	dir := t.TempDir()
-	addr := fmt.Sprint("127.0.0.1:", freePort(t))
-	s := newShell(t, adminKey, n)
-	edit := func(directive string) string {
-		config := fmt.Sprintf(`pid %[1]s/pid; error_log stderr; events {}
-			http {
-				access_log off; client_body_temp_path %[1]s/b; proxy_temp_path %[1]s/p;
-				fastcgi_temp_path %[1]s/f; uwsgi_temp_path %[1]s/u; scgi_temp_path %[1]s/s;
-				server { listen %s; keepalive_timeout 0; %s; }
-			}`, dir, addr, directive)
-		writeFile(t, filepath.Join(s.dir, "nginx.conf"), config)
-		return config
-	}
-	waitForBody := func(want string) {
-		t.Helper()
-		eventually(t, waitTimeout, func() error {
-			if got := fetchLevel(addr); got != want {
-				return fmt.Errorf("nginx serves %q, want %q", got, want)
-			}
-			return nil
-		})
-	}
-
-	edit("return 200 one")
-	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf")
-	path := filepath.Join(dir, "nginx.conf")
-	recipe := strings.NewReplacer("/run/edge", dir, "/run/nginx.pid", dir+"/pid").Replace(text(t, "docs/reference/run.md"))
-	svc := s.startService("-file", "nginx.conf="+path, "-signal", "HUP", "-healthy", "3s",
-		"-validate", strings.Replace(found(recipe, `-validate '(nginx .*?)'`)[0], "nginx", shellQuote(nginx), 1),
-		"-probe", found(recipe, `(?s)<<'END'\n#!/bin/sh\n(.*?)END\n`)[0], ns, "--", nginx, "-c", path, "-g", "daemon off;")
-	waitForBody("one")
-	n.waitForState(t, ns, stateRunning)
-	master := text(t, filepath.Join(dir, "pid"))
-
-	good := edit("return 200 two")
-	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf", "-wait", "1m")
-	waitForBody("two")
-
-	edit("retrun 200 three")
-	s.mustFailRollout("-validate failed", "set", ns, "-f", "nginx.conf=nginx.conf")
-	svc.waitForStderr(`unknown directive "retrun"`)
-	if text(t, path) != good || fetchLevel(addr) != "two" || text(t, filepath.Join(dir, "pid")) != master {
-		t.Errorf("after a bad file: want the same nginx with the previous file, got %s", text(t, path))
-	}
-
-	// nginx -t accepts a port that is in use, and the old workers still answer after the reload fails.
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer taken.Close()
-	edit("listen " + taken.Addr().String() + "; return 200 four")
-	s.mustFailRollout("-probe failed", "set", ns, "-f", "nginx.conf=nginx.conf")
-	if text(t, path) != good || fetchLevel(addr) != "two" {
-		t.Errorf("after a failed reload: want the previous file, got %s", text(t, path))
-	}
-	edit("return 200 five")
-	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf", "-wait", "1m")
-	waitForBody("five")
-	svc.stop(0)
 }
 
 // TestRunFileOffline checks that files come from the cache when no server responds, even if the

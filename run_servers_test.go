@@ -55,7 +55,20 @@ func httpBody(url string) (string, error) {
 	return string(body), err
 }
 
-// newRealServer returns one of the servers of TestRestartKeepsRequest, configured as the guide says.
+func fastCGIBody(addr, script, path string) (string, error) {
+	cmd := exec.Command("cgi-fcgi", "-bind", "-connect", addr)
+	cmd.Env = []string{"REQUEST_METHOD=GET", "REQUEST_URI=" + path, "SCRIPT_FILENAME=" + script}
+	out, err := cmd.Output()
+	_, body, _ := strings.Cut(string(out), "\r\n\r\n")
+	return body, err
+}
+
+func fpmConfig(dir, addr string) string {
+	return "[global]\nerror_log = " + dir + "/log\nprocess_control_timeout = 10m\n" +
+		"[www]\nlisten = " + addr + "\npm = static\npm.max_children = 1\nclear_env = no\n"
+}
+
+// newRealServer returns one of the servers of TestRestartKeepsRequest, configured as the manual says.
 func newRealServer(t *testing.T, name string, n *node, ns, dir string) realServer {
 	addr := fmt.Sprint("127.0.0.1:", freePort(t))
 	server := realServer{
@@ -74,17 +87,10 @@ func newRealServer(t *testing.T, name string, n *node, ns, dir string) realServe
 	case "php-fpm":
 		script, config := filepath.Join(dir, "app.php"), filepath.Join(dir, "fpm.conf")
 		writeFile(t, script, slowPHP)
-		writeFile(t, config, "[global]\nerror_log = "+dir+"/log\nprocess_control_timeout = 10m\n"+
-			"[www]\nlisten = "+addr+"\npm = static\npm.max_children = 1\nclear_env = no\n")
+		writeFile(t, config, fpmConfig(dir, addr))
 		server.args = []string{"-stop-signal", "QUIT", ns, "--", requireTool(t, "php-fpm"), "-n", "-F", "-R", "-y", config}
-		client := requireTool(t, "cgi-fcgi")
-		server.request = func(path string) (string, error) {
-			cmd := exec.Command(client, "-bind", "-connect", addr)
-			cmd.Env = []string{"REQUEST_METHOD=GET", "REQUEST_URI=" + path, "SCRIPT_FILENAME=" + script}
-			out, err := cmd.Output()
-			_, body, _ := strings.Cut(string(out), "\r\n\r\n")
-			return body, err
-		}
+		requireTool(t, "cgi-fcgi")
+		server.request = func(path string) (string, error) { return fastCGIBody(addr, script, path) }
 
 	case "nginx":
 		backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

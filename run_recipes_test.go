@@ -1,0 +1,343 @@
+//go:build integration
+
+// Tests that run the manual's recipes for a production service, with the applications in
+// testdata/recipes.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// A recipe is a command in the manual that starts a service.
+type recipe struct {
+	name    string
+	page    string
+	pattern string // see manualCommand
+	layers  string
+
+	// The remaining fields are optional.
+	prepare func(h *recipeHost)       // runs before the command
+	setting func(value string) string // the argument of "confman set"; the default is GREETING=value
+	refused string                    // with setting, the value that the application refuses
+	onTrial func(newHost *recipeHost) // runs while an instance has a refused value
+}
+
+// manualCommand returns the shell command that a pattern captures in a page. That may be written as a
+// list of arguments, in JSON or YAML.
+func manualCommand(t *testing.T, page, pattern string) string {
+	t.Helper()
+	joined := strings.ReplaceAll(text(t, page), "\\\n", "")
+	matches := found(joined, "(?m)"+pattern)
+	if len(matches) != 1 {
+		t.Fatalf("%s has %q, want one match for %s", page, matches, pattern)
+	}
+	if !strings.HasPrefix(matches[0], "[") {
+		return matches[0]
+	}
+	var args []string
+	if err := yaml.Unmarshal([]byte(matches[0]), &args); err != nil {
+		t.Fatal(err)
+	}
+	for i, arg := range args {
+		args[i] = shellQuote(arg)
+	}
+	return strings.Join(args, " ")
+}
+
+// A recipeHost stands for one machine or container. Its directory and its port replace those of the
+// manual.
+type recipeHost struct {
+	*shell
+	t          *testing.T
+	addr       string
+	entrypoint string // precedes each command
+	greeting   func() (string, error)
+}
+
+func newRecipeHost(t *testing.T, key string, n *node) *recipeHost {
+	port := fmt.Sprint(freePort(t))
+	h := &recipeHost{shell: newShell(t, key, n), t: t, addr: "127.0.0.1:" + port}
+	h.greeting = func() (string, error) { return httpBody("http://" + h.addr) }
+	h.env = append(h.env, "PORT="+port, "PATH="+h.dir+":"+h.binDir()+":"+os.Getenv("PATH"),
+		"UWSGI_PLUGINS=python3", "npm_config_update_notifier=false")
+	if err := os.CopyFS(h.dir, os.DirFS("testdata/recipes")); err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
+var (
+	recipeAddress   = regexp.MustCompile(`(127\.0\.0\.1|0\.0\.0\.0)(:\d+)?`)
+	recipeDirectory = regexp.MustCompile(`/(usr/local/bin|srv/shop|run/edge|run|config|app)/`)
+)
+
+// adapt replaces the addresses and directories in text from the manual.
+func (h *recipeHost) adapt(command string) string {
+	if ports := found(command, `\.\d:(\d+)`); len(ports) > 1 {
+		h.t.Errorf("the probe and the server have different ports in %s", command)
+	}
+	command = recipeAddress.ReplaceAllLiteralString(command, h.addr)
+	return recipeDirectory.ReplaceAllLiteralString(command, h.dir+"/")
+}
+
+// start runs a command from the manual until the test ends.
+func (h *recipeHost) start(command string) *service {
+	svc := h.prepareService()
+	svc.cmd.Path = "/bin/sh"
+	svc.cmd.Args = []string{"sh", "-c", "exec " + h.adapt(h.entrypoint+" "+command)}
+	svc.cmd.Dir = h.dir
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	svc.start()
+	return svc
+}
+
+// install adds a shell script to the host's PATH.
+func (h *recipeHost) install(name, script string) {
+	h.writeText(name, "#!/bin/sh\n"+script)
+	if err := os.Chmod(filepath.Join(h.dir, name), 0o755); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *recipeHost) read(name string) string {
+	b, _ := os.ReadFile(filepath.Join(h.dir, name))
+	return string(b)
+}
+
+func (h *recipeHost) hasSeen(value string) bool { return strings.Contains(h.read("seen"), value+"\n") }
+
+func (h *recipeHost) checkGreeting(want string) error {
+	if got, err := h.greeting(); got != want {
+		return fmt.Errorf("%s serves %q (%v), want %q", h.addr, got, err, want)
+	}
+	return nil
+}
+
+func (h *recipeHost) prepareShop() { h.install("shop", "exec node server.js") }
+
+func (h *recipeHost) prepareContainer() {
+	if strings.Contains(text(h.t, "docs/run.md"), "\nENTRYPOINT ") {
+		h.entrypoint = manualCommand(h.t, "docs/run.md", `^ENTRYPOINT (.*)`)
+	}
+}
+
+func (h *recipeHost) preparePHP() {
+	h.install("php-fpm", "exec "+requireTool(h.t, "php-fpm")+` -n -R -y fpm.conf "$@"`)
+	h.writeText("fpm.conf", fpmConfig(h.dir, h.addr))
+	h.greeting = func() (string, error) { return fastCGIBody(h.addr, filepath.Join(h.dir, "index.php"), "/") }
+}
+
+func (h *recipeHost) runInitContainer() {
+	h.start(manualCommand(h.t, "docs/reference/sync.md", `command: (.*-once.*)`)).waitForExit(0)
+}
+
+// preparePod starts the application beside a sidecar, and restarts it whenever it exits.
+func (h *recipeHost) preparePod() {
+	h.runInitContainer()
+	h.start(`sh -c 'trap "kill -KILL 0" TERM; while :; do node file-server.js application.yml watch & wait; sleep 1; done'`)
+}
+
+// checkNewPod checks that a new pod would start with the last good settings.
+func (h *recipeHost) checkNewPod() {
+	h.runInitContainer()
+	if got := h.read("application.yml"); !strings.Contains(got, "GREETING: two") {
+		h.t.Errorf("the init container has written %q", got)
+	}
+}
+
+// prepareNginx writes the parts of the configuration that differ between hosts.
+func (h *recipeHost) prepareNginx() {
+	h.install("nginx-reloaded", h.adapt(manualCommand(h.t, "docs/reference/run.md", `(?s)^#!/bin/sh\n(.*?)^END`)))
+	h.install("nginx", "sed -n 's/^# //p' nginx.conf >>seen\nexec "+requireTool(h.t, "nginx")+` -p "$PWD" "$@"`)
+	h.writeText("listen.conf", "listen "+h.addr+";")
+}
+
+// nginxSetting returns a recipe.setting for a proxy whose backend returns the value.
+func nginxSetting(t *testing.T) func(value string) string {
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header.Get("Greeting"))
+	}))
+	t.Cleanup(backend.Close)
+	unused := fmt.Sprint("http://127.0.0.1:", freePort(t))
+	return func(value string) string {
+		upstream := backend.URL
+		var extra string
+		switch value {
+		case "wrong-upstream":
+			upstream = unused
+		case "busy-port": // "nginx -t" accepts it, and the old workers keep responding
+			extra = "listen " + backend.Listener.Addr().String() + ";"
+		case "typo":
+			extra = "retrun 200;"
+		}
+		return fmt.Sprintf(`nginx.conf=# %s
+			pid nginx.pid; error_log stderr; events {}
+			http {
+				access_log off; client_body_temp_path b; proxy_temp_path p;
+				fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
+				server { include listen.conf; %s location / { proxy_pass %s; proxy_set_header Greeting %[1]s; } }
+			}`, value, extra, upstream)
+	}
+}
+
+// TestRecipes gives two instances of each recipe a good value, and then one that the application
+// refuses. It is not parallel, because the recipes allow a server only ten seconds to start.
+func TestRecipes(t *testing.T) {
+	for _, tool := range []string{"cgi-fcgi", "curl", "gunicorn", "node", "npm", "puma", "uwsgi"} {
+		requireTool(t, tool)
+	}
+	billing := buildASPNET(t, "testdata/recipes/Billing.cs", "billing")
+	const guide, reference, pods = "docs/run.md", "docs/reference/run.md", "docs/reference/sync.md"
+	const production = "common-production,shop-production"
+	const unit = `^ExecStart=/usr/bin/(.*)`
+	running := func(program string) string { return `^(confman run -rolling .* -- +` + program + `\b.*)` }
+
+	recipes := []recipe{
+		{name: "first unit", page: "docs/first-week.md", pattern: unit, layers: "shop-production"},
+		{name: "unit", page: guide, pattern: unit, layers: production, prepare: (*recipeHost).prepareShop},
+		{name: "Dockerfile", page: guide, pattern: `^CMD (.*)`, layers: production, prepare: (*recipeHost).prepareContainer},
+		{name: "gunicorn", page: reference, pattern: running("gunicorn"), layers: "shop"},
+		{name: "uWSGI", page: reference, pattern: running("uwsgi"), layers: "shop"},
+		{name: "Puma", page: reference, pattern: running("puma"), layers: "shop"},
+		{name: "php-fpm", page: reference, pattern: running("php-fpm"), layers: "shop", prepare: (*recipeHost).preparePHP},
+		{name: "pod", page: pods, pattern: `command: (.*/app/shop.*)`, layers: "common,shop", prepare: (*recipeHost).prepareShop},
+		{
+			name: "sidecar", page: pods, pattern: `command: (.*-rolling.*-file.*)`, layers: "orders",
+			prepare: (*recipeHost).preparePod, onTrial: (*recipeHost).checkNewPod,
+		},
+		{
+			name: "file", page: "docs/http.md", pattern: running(`\./shop`), layers: "common,shop",
+			prepare: func(h *recipeHost) { h.install("shop", "exec node file-server.js shop.json") },
+		},
+		{
+			name: "ASP.NET", page: reference, pattern: running("dotnet"), layers: "common,billing",
+			prepare: func(h *recipeHost) {
+				h.env = append(h.env, "ASPNETCORE_URLS=http://"+h.addr)
+				runOrFail(h.t, "cp", "-r", filepath.Dir(billing)+"/.", h.dir)
+			},
+		},
+	}
+	for _, refused := range []string{"wrong-upstream", "busy-port", "typo"} {
+		recipes = append(recipes, recipe{
+			name: "nginx " + refused, page: reference, pattern: running("nginx"), layers: "edge",
+			prepare: (*recipeHost).prepareNginx, setting: nginxSetting(t), refused: refused,
+		})
+	}
+
+	var all sync.WaitGroup // the recipes spend most of their time waiting
+	for _, r := range recipes {
+		all.Go(func() { t.Run(r.name, r.test) })
+	}
+	all.Wait()
+}
+
+func (r recipe) test(t *testing.T) {
+	command := manualCommand(t, r.page, r.pattern)
+	if r.setting == nil {
+		r.setting = func(value string) string { return "GREETING=" + value }
+		r.refused = "bad"
+	}
+	n := startCluster(t, 1).nodes[0]
+	admin := newShell(t, adminKey, n)
+	layers := strings.Split(r.layers, ",")
+	ns := layers[len(layers)-1]
+	n.put(t, layers[0], "tls.key", "unused") // creates the layer; nginx needs this key
+	admin.mustRun("set", ns, r.setting("one"))
+	key := strings.TrimSpace(admin.wantExit(0, "", "key add shop -role app -namespaces "+r.layers))
+
+	hosts := []*recipeHost{newRecipeHost(t, key, n), newRecipeHost(t, key, n)}
+	for _, h := range hosts {
+		if r.prepare != nil {
+			r.prepare(h)
+		}
+		h.start(command)
+		eventually(t, waitTimeout, func() error { return h.checkGreeting("one") })
+	}
+	settle := func() {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			if v := n.waitForRollout(t, ns, rolloutComplete, 2); v.Failing+v.Unproven > 0 {
+				return fmt.Errorf("got %+v, want healthy instances", v)
+			}
+			return nil
+		})
+	}
+	wantGoodValue := func() {
+		t.Helper()
+		for _, h := range hosts {
+			if err := h.checkGreeting("two"); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	settle()
+	admin.mustRun("set", ns, r.setting("two"), "-wait", "2m")
+	wantGoodValue()
+
+	write := admin.command("set", ns, r.setting(r.refused), "-wait", "2m")
+	var stderr strings.Builder
+	write.Stderr = &stderr
+	if err := write.Start(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, waitTimeout, func() error {
+		if !hosts[0].hasSeen(r.refused) && !hosts[1].hasSeen(r.refused) {
+			return fmt.Errorf("no instance has loaded %s", r.refused)
+		}
+		return nil
+	})
+	if r.onTrial != nil {
+		r.onTrial(newRecipeHost(t, key, n))
+	}
+	write.Wait()
+	if code := write.ProcessState.ExitCode(); code != 1 {
+		t.Fatalf("-wait exited with %d for the refused value: %s", code, &stderr)
+	}
+
+	name, good, _ := strings.Cut(r.setting("two"), "=")
+	if got := n.get(t, ns, name).Value; got != good {
+		t.Fatalf("%q has not been rolled back: %s", got, &stderr)
+	}
+	settle()
+	wantGoodValue()
+	if hosts[0].hasSeen(r.refused) && hosts[1].hasSeen(r.refused) {
+		t.Error("the refused value has reached both instances")
+	}
+}
+
+// TestRecipeContainerJob replaces the command of the guide's image with a migration that fails after
+// a write. It must run once, and keep its exit status.
+func TestRecipeContainerJob(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	n.put(t, "common-production", "LOG_LEVEL", "info")
+	migrate := func(command, want string) {
+		n.put(t, "shop-production", "DB", "old")
+		h := newRecipeHost(t, adminKey, n)
+		h.prepareContainer()
+		h.install("migrate", `echo "DB=$DB" | tee -a seen >&2; until [ -e finish ]; do sleep 0.1; done; exit 3`)
+		job := h.start(command)
+		job.waitForStderr("DB=")
+		if groups := n.rollouts(t, adminKey, "").Items; len(groups) > 0 {
+			t.Errorf("%s has become a service: %+v", command, groups)
+		}
+		n.put(t, "shop-production", "DB", "new")
+		h.writeText("finish", "")
+		job.waitForExit(3)
+		job.checkFile("seen", want)
+	}
+	migrate("./migrate", "DB=\n")
+	migrate(manualCommand(t, "docs/run.md", `^docker compose run --rm shop (.*)`), "DB=old\n")
+}
