@@ -36,12 +36,12 @@ func (w *groupWorld) awaitReadyPod(value string) *fakePod {
 	return w.pods[slices.IndexFunc(w.pods, isReady)]
 }
 
-// wantKept checks that a value of A stays, and that "confman status" would name the workload web.
+// wantKept checks that a value of A stays, and that "confman status" would name the workload.
 func (w *groupWorld) wantKept(value string) {
 	w.t.Helper()
 	w.spend(5 * time.Minute)
 	w.wantData(kubeData{"A": value, "C": "1"})
-	if v := w.verdict(); v.Failing != 1 || !strings.Contains(v.FailingReason, "deployment/web") {
+	if v := w.verdict(); v.Failing != 1 || !strings.Contains(v.FailingReason, w.sync.workloads[0].String()) {
 		w.t.Errorf("got %+v, want the workload named", v)
 	}
 }
@@ -225,6 +225,54 @@ func TestSyncRollingReportsKeptData(t *testing.T) {
 			w.wantEverywhere(kubeData{"A": want, "C": "1"})
 		})
 	}
+
+	// A later change excuses the crashing pod, which a StatefulSet never replaces.
+	groupTest(t, []string{dbPath}, func(w *groupWorld) {
+		w.write(shopLayer, "A", "crash")
+		w.spend(8 * time.Second)
+		w.setImage(dbPath, "next")
+		w.wantKept("crash")
+		w.write(shopLayer, "FLAG", "on")
+		w.spend(10 * time.Minute)
+		w.wantState("failed: statefulset/db")
+	})
+}
+
+// TestSyncRollingGateOfStatefulSet has failing pods that their controller does not replace.
+func TestSyncRollingGateOfStatefulSet(t *testing.T) {
+	t.Parallel()
+	for name, play := range map[string]func(w *groupWorld){
+		"sync restarts after a node has died": func(w *groupWorld) {
+			w.write(shopLayer, "A", "2")
+			w.awaitReadyPod("2").isSick = true
+			w.spend(20 * time.Second)
+			w.startProcess()
+			w.wantKept("2")
+		},
+		"sync restarts during a bad change": func(w *groupWorld) {
+			w.write(shopLayer, "A", "hang")
+			w.spend(20 * time.Second)
+			w.startProcess()
+			w.wantRollback()
+		},
+		"a node dies during a bad change": func(w *groupWorld) {
+			w.write(shopLayer, "A", "crash")
+			w.spend(8 * time.Second)
+			pod := w.podsOf(dbPath)[0]
+			pod.isSick = true
+			w.wantKept("1")
+			w.remove(pod)
+			w.wantRollback()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			groupTest(t, []string{dbPath}, func(w *groupWorld) {
+				w.scale(dbPath, 2)
+				w.addGate(dbPath)
+				play(w)
+			})
+		})
+	}
 }
 
 // TestSyncRollingReadinessGate has pods whose containers are ready, whatever their gate reports.
@@ -254,6 +302,12 @@ func TestSyncRollingReadinessGate(t *testing.T) {
 			w.write(shopLayer, "A", "2")
 			w.awaitReadyPod("2").isSick = true
 			passes(w)
+		},
+		"a dead node blocks the rollout": func(w *groupWorld) {
+			w.scale(webPath, 2)
+			w.write(shopLayer, "A", "2")
+			w.awaitReadyPod("2").isSick = true
+			w.wantKept("2")
 		},
 		"the node of the only pod dies": func(w *groupWorld) {
 			w.scale(webPath, 1)

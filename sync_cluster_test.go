@@ -168,10 +168,11 @@ func (k *fakeKubernetes) merge(path string, patch kubeFields) {
 //
 // If its pod has a readiness gate, the container has no readiness probe, and the gate fails instead.
 type fakeContainer struct {
-	image  string
-	env    kubeData // as of the last start
-	starts int
-	gate   string // the condition of its pod's readiness gate, if there is one
+	image    string
+	env      kubeData // as of the last start
+	starts   int
+	gate     string // the condition of its pod's readiness gate, if there is one
+	wasReady bool   // since the last start, as podStatus has reported
 
 	running, ready, doomed bool
 	started                bool      // any startup probe has succeeded
@@ -212,6 +213,7 @@ func (c *fakeContainer) step(spec podSpec, read func(kubeName) kubeData, outage 
 		c.doomed = outage || c.image == "broken" || c.has("crash")
 		c.since = time.Now()
 		c.starts++
+		c.wasReady = false
 	}
 }
 
@@ -287,11 +289,18 @@ func (c *fakeContainer) podStatus() kubeFields {
 	}
 	if c.ready {
 		ready = "True"
+		c.wasReady = true
 	}
-	conditions := []any{kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": nodeTime}}
+	transition := nodeTime
+	if c.wasReady {
+		transition = "1990-01-01T00:00:02Z"
+	}
+	conditions := []any{kubeFields{"type": "Ready", "status": ready, "lastTransitionTime": transition}}
 	if c.gate != "" && c.running {
 		status["ready"] = true
-		conditions = append(conditions, kubeFields{"type": c.gate, "status": ready})
+		conditions = append(conditions,
+			kubeFields{"type": "ContainersReady", "status": "True", "lastTransitionTime": nodeTime},
+			kubeFields{"type": c.gate, "status": ready})
 	}
 	return kubeFields{"phase": phase, "containerStatuses": []any{status}, "conditions": conditions}
 }

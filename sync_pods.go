@@ -226,7 +226,8 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 		}
 	}
 
-	p.readGates()
+	passedUnseen := previous.IsZero() && listed.wasReady() // before this process started
+	p.readGates(passedUnseen)
 	for _, c := range p.containers {
 		if p.failingGate != "" && c.State.Running != nil {
 			c.Ready = false
@@ -255,16 +256,19 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 
 // readGates reads the conditions that the pod's readiness gates name. Of several that fail, it prefers
 // one that has never passed.
-func (p *syncedPod) readGates() {
+func (p *syncedPod) readGates(haveAllPassed bool) {
 	p.failingGate = ""
 	if !p.isReady() { // the conditions may describe an earlier run
 		return
 	}
 	for _, gate := range p.Spec.ReadinessGates {
 		name := gate.ConditionType
-		if p.Status.Conditions.get(name).Status == "True" {
+		passes := p.Status.Conditions.get(name).Status == "True"
+		if passes || haveAllPassed {
 			p.passedGates[name] = true
-		} else if p.failingGate == "" || p.hasLostGate() {
+		}
+		isPreferred := p.failingGate == "" || p.hasLostGate()
+		if !passes && isPreferred {
 			p.failingGate = name
 		}
 	}

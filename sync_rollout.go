@@ -215,7 +215,8 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	// One sick pod among healthy ones with the same data says nothing for a change that none of
 	// them has.
 	startedBeforeRestart := c.run.number == c.ignored
-	isBystander := (startedBeforeRestart || p.hasLostGate()) && w.hasWitness()
+	mayBeOnDeadNode := p.hasLostGate() && !w.isDown()
+	isBystander := mayBeOnDeadNode || startedBeforeRestart && w.hasWitness()
 	if isBystander && t.hasAny((*syncedObject).isWithheld) {
 		c.excused = true
 		return false
@@ -724,7 +725,24 @@ func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 			return fmt.Sprintf("%s does not replace its unready pod; run: kubectl -n %s delete pod %s", w, s.kube.namespace, p.Metadata.Name)
 		}
 	}
-	return t.kept
+	return cmp.Or(t.kept, w.stallingFailure(o))
+}
+
+// stallingFailure describes a pod that fails with an object's data in a trial that has stalled, or
+// returns "". Even an excused pod can hold up its controller.
+func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
+	deadline := w.progressDeadline()
+	if time.Since(w.trial.progress.advanced) <= deadline {
+		return ""
+	}
+	for _, p := range w.pods {
+		for _, c := range p.containers {
+			if p.isCurrent(o) && c.failure(deadline) != "" {
+				return p.describeFailure(c)
+			}
+		}
+	}
+	return ""
 }
 
 // isStuckAt reports whether a stale pod blocks a StatefulSet, which waits for a pod to become ready

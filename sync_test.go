@@ -24,6 +24,7 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
+	"github.com/go-json-experiment/json"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -1514,4 +1515,36 @@ func TestSyncLogOmitsSecretFields(t *testing.T) {
 		w.wantLogged("Tokens", 3)
 		w.wantLogged("Db__Host", 1)
 	})
+}
+
+// TestSyncSeveralGates checks which gate a pod with two gates and two containers fails.
+func TestSyncSeveralGates(t *testing.T) {
+	t.Parallel()
+	var p syncedPod
+	for _, step := range []struct {
+		isReady     bool // the second container
+		a, b, fails string
+		isLost      bool
+	}{
+		{false, "False", "True", "", false},
+		{true, "True", "Unknown", "b", false},
+		{true, "False", "False", "b", false},
+		{true, "False", "True", "a", true},
+		{true, "True", "True", "", false},
+	} {
+		var listed kubePod
+		err := json.Unmarshal(fmt.Appendf(nil, `{
+			"spec": {"containers": [{"name": "proxy"}, {"name": "app"}], "readinessGates": [{"conditionType": "a"}, {"conditionType": "b"}]},
+			"status": {
+				"containerStatuses": [{"name": "proxy", "ready": true, "state": {"running": {}}}, {"name": "app", "ready": %t, "state": {"running": {}}}],
+				"conditions": [{"type": "a", "status": %q, "lastTransitionTime": null}, {"type": "b", "status": %q}]}}`,
+			step.isReady, step.a, step.b), &listed)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p.update(listed, time.Now(), time.Now())
+		if p.failingGate != step.fails || p.hasLostGate() != step.isLost {
+			t.Errorf("%+v: got the gate %q, lost: %t", step, p.failingGate, p.hasLostGate())
+		}
+	}
 }
