@@ -245,6 +245,7 @@ func TestRecipes(t *testing.T) {
 
 func (r recipe) test(t *testing.T) {
 	command := manualCommand(t, r.page, r.pattern)
+	command = strings.Replace(command, "60s", "10s", 1) // the sidecar's -healthy; preparePod has no back-off
 	if r.setting == nil {
 		r.setting = func(value string) string { return "GREETING=" + value }
 		r.refused = "bad"

@@ -117,4 +117,5 @@ export const shellWord = text => /^[\w./:@-]+$/.test(text) ? text : shellQuote(t
 /** Returns an example of the command that starts a service with the settings of some layers. */
 export const runCommand = layers => `confman run -rolling -probe http://127.0.0.1:8000/health ${layers} -- ./server`
 
-export const runHint = 'Use your application’s own command, and a URL that fails if its settings are wrong.'
+export const runHint = 'Use your application’s own command, and a URL that fails if its settings are wrong. ' +
+  'To roll back a bad change, its API key needs the role app.'
