@@ -238,6 +238,23 @@ func TestSyncRollingReportsKeptData(t *testing.T) {
 	})
 }
 
+// TestSyncRollingFailureWithOtherData has a pod that fails with the rejected data of another object.
+// Reporting that as a failure of this one would pause its rollout before the verdict.
+func TestSyncRollingFailureWithOtherData(t *testing.T) {
+	t.Parallel()
+	pairTest(t, func(w, other *groupWorld) {
+		w.fullUntil = time.Now().Add(40 * time.Second)
+		w.write(shopLayer, "A", "hang")
+		w.spend(7 * time.Second)
+		other.write(shopLayer, "M", "hang")
+		w.await("a restore", other.reader.object.isWithheld)
+		w.put(webPath, "spec: {replicas: 5}") // leaves room for that pod
+		w.fullUntil = time.Now().Add(40 * time.Second)
+		w.await("a failure", func() bool { return w.report().State == stateFailed })
+		w.wantData(kubeData{"A": "1", "C": "1"})
+	})
+}
+
 // TestSyncRollingGateOfStatefulSet has failing pods that their controller does not replace.
 func TestSyncRollingGateOfStatefulSet(t *testing.T) {
 	t.Parallel()

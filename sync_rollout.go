@@ -728,8 +728,8 @@ func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 	return cmp.Or(t.kept, w.stallingFailure(o))
 }
 
-// stallingFailure describes a pod that fails with an object's data in a trial that has stalled, or
-// returns "". Even an excused pod can hold up its controller.
+// stallingFailure describes an excused container that fails with an object's data in a trial that has
+// stalled, or returns "". judge ignores it, but it can hold up the controller.
 func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 	deadline := w.progressDeadline()
 	if time.Since(w.trial.progress.advanced) <= deadline {
@@ -737,7 +737,7 @@ func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 	}
 	for _, p := range w.pods {
 		for _, c := range p.containers {
-			if p.isCurrent(o) && c.failure(deadline) != "" {
+			if c.excused && p.isCurrent(o) && c.failure(deadline) != "" {
 				return p.describeFailure(c)
 			}
 		}
