@@ -176,6 +176,14 @@ def differences(old: JSON, new: JSON, path: str) -> Iterator[str]:
         yield f"{path}: was {mask(old)[:200]!r}, is {mask(new)[:200]!r}"
 
 
+def stable_headers(result: Result) -> JSON:
+    """Return the headers, with the ETag masked if it hashes a body that differs in every run."""
+    is_hash = re.fullmatch(r'W/"h[0-9a-f]{32}"', result.headers.get("etag", ""))
+    if is_hash and mask(result.body) != str(result.body):
+        return result.headers | {"etag": "<hash>"}
+    return result.headers
+
+
 def compare(expected: Results, actual: Results, accepted: set[str]) -> int:
     """Print the calls whose results differ, and return their number."""
     failed = 0
@@ -183,7 +191,7 @@ def compare(expected: Results, actual: Results, accepted: set[str]) -> int:
         new = actual.get(name, Result("not sent", None))
         found = [
             *differences(old.status, new.status, "status"),
-            *differences(old.headers, new.headers, "headers"),
+            *differences(stable_headers(old), stable_headers(new), "headers"),
             *differences(old.body, new.body, "body"),
         ]
         if found and name not in accepted:
