@@ -162,7 +162,6 @@ func (c *apiClient) configureKey(spec serverSpec, key string, saved savedLogin) 
 func (c *apiClient) configure(login savedLogin) error {
 	base := http.DefaultTransport.(*http.Transport).Clone()
 	base.DialContext = c.dial
-	base.ResponseHeaderTimeout = failoverTimeout
 	// After a timeout, HTTP/2 would reuse the dead connection.
 	base.Protocols = new(http.Protocols)
 	base.Protocols.SetHTTP1(true)
@@ -173,20 +172,20 @@ func (c *apiClient) configure(login savedLogin) error {
 	}
 	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
 	c.urls, c.key = login.addresses(), login.Key
-	c.identity = clusterIdentity{urls: login.URLs, cas: fingerprints(t.saved)}
+	c.identity = clusterIdentity{urls: login.URLs, cas: caHashes(t.saved)}
 	return nil
 }
 
 // A clusterIdentity is what the user has specified about a cluster. It selects the cache.
 type clusterIdentity struct {
 	urls []string // without the nodes that have been discovered
-	cas  []string // the fingerprints from a sign-in link or a login; nil leaves it to CONFMAN_CA
+	cas  []string // from a sign-in link, or the caHashes of a login; nil leaves it to CONFMAN_CA
 }
 
 // smallestURL names the files that exist once for a cluster.
 func (id clusterIdentity) smallestURL() string { return slices.Min(id.urls) }
 
-// pinnedCAs returns the fingerprints of the CAs that the user has specified for the cluster.
+// pinnedCAs returns the hashes of the CAs that the user has specified for the cluster.
 func (c *apiClient) pinnedCAs() []string {
 	if c.identity.cas != nil {
 		return c.identity.cas
@@ -194,9 +193,12 @@ func (c *apiClient) pinnedCAs() []string {
 	return *c.http.Transport.(*trustTransport).fileCAs.Load()
 }
 
-func fingerprints(certs []*x509.Certificate) (all []string) {
+// caHashes returns the fingerprint of each certificate, which a sign-in link has too, and the hash of
+// its public key, which stays when the certificate is reissued.
+func caHashes(certs []*x509.Certificate) (all []string) {
 	for _, cert := range certs {
-		all = append(all, fingerprint(cert))
+		keyHash := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
+		all = append(all, fingerprint(cert), hex.EncodeToString(keyHash[:]))
 	}
 	return all
 }
@@ -209,7 +211,7 @@ type trustTransport struct {
 	file  string              // CONFMAN_CA
 
 	current atomic.Pointer[http.Transport]
-	fileCAs atomic.Pointer[[]string] // the fingerprints of what current has from file
+	fileCAs atomic.Pointer[[]string] // the caHashes of what current has from file
 }
 
 // load replaces the current transport with one that trusts what the file holds now.
@@ -222,7 +224,7 @@ func (t *trustTransport) load() error {
 		}
 		fromFile = certs
 	}
-	t.fileCAs.Store(new(fingerprints(fromFile)))
+	t.fileCAs.Store(new(caHashes(fromFile)))
 	trusted := slices.Concat(t.saved, fromFile)
 	next := t.base.Clone()
 	if len(trusted) > 0 {
@@ -274,7 +276,7 @@ func (c *apiClient) dial(ctx context.Context, network, address string) (net.Conn
 		}
 		return nil, fmt.Errorf(`the server for %s is not running; start it with "%s"`, c.localDataDir, start)
 	}
-	return (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, network, address)
+	return dialHost(ctx, network, address)
 }
 
 // warnIfAmbiguous names the server, once, if the user may have meant another one.
@@ -614,7 +616,7 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	if !allHTTPS(known) {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := withSilenceTimeout(ctx, probeTimeout)
 	defer cancel()
 	cluster, err := c.getCluster(ctx)
 	for _, n := range cluster.Nodes {
@@ -676,7 +678,7 @@ func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, err
 func (c *apiClient) trustPinnedCA(ctx context.Context, base string, patience time.Duration) error {
 	if patience > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, probeTimeout+patience)
+		ctx, cancel = withSilenceTimeout(ctx, probeTimeout+patience)
 		defer cancel()
 	}
 	anonymous := apiClient{urls: []string{base}, http: c.http}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/x509"
 	"fmt"
 	"io"
@@ -250,6 +251,27 @@ func TestCacheOfOtherCA(t *testing.T) {
 				t.Errorf("written for %s (%s), read for %s (%s): refused is %t", writer.cluster, writer.way, reader.cluster, reader.way, isRefused)
 			}
 		}
+	}
+}
+
+// TestCacheOfReissuedCA checks that the cache outlives a new certificate for the same private key.
+func TestCacheOfReissuedCA(t *testing.T) {
+	useOwnHome(t)
+	var selfSigned *testCert
+	ca := selfSigned.issue(t, "ca", nil)
+	file := filepath.Join(t.TempDir(), "ca.crt")
+	t.Setenv("CONFMAN_CA", file)
+	writeFile(t, file, encodeCertificates(ca.cert))
+	cacheValue(t, clientFor(t, "https://a"), "x", 1)
+
+	ca.cert.NotAfter = ca.cert.NotAfter.AddDate(1, 0, 0)
+	der, err := x509.CreateCertificate(rand.Reader, ca.cert, ca.cert, ca.key.Public(), ca.key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, file, encodeCertificates(&x509.Certificate{Raw: der}))
+	if got := cachedValue(clientFor(t, "https://a")); got != "x" {
+		t.Errorf("got %q, want x", got)
 	}
 }
 

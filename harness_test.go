@@ -146,6 +146,9 @@ func nodeMain(id string) {
 	if offset, err := time.ParseDuration(os.Getenv("TEST_CLOCK_OFFSET")); err == nil {
 		wallClock = func() time.Time { return time.Now().UTC().Add(offset) }
 	}
+	if delay, err := time.ParseDuration(os.Getenv("TEST_LOOKUP_DELAY")); err == nil {
+		useSlowNameServer(delay)
+	}
 	if onMacOS {
 		honorCertFile()
 	}

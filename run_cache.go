@@ -29,7 +29,7 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references, sk
 			return cached, nil
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
+	ctx, cancel := withSilenceTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
 		ls, err = c.layersOf(ctx, namespaces, linearizable)
