@@ -646,6 +646,9 @@ type link struct {
 	waiting [2]int                 // number of chunks currently blocked, by direction
 	rpcs    int                    // number of peer RPCs seen; needs plaintext
 	conns   map[net.Conn]bool      // both ends of each connection
+
+	roundTrip      time.Duration // is added to connecting, and to each exchange
+	bytesPerSecond int           // limits each connection, if set
 }
 
 // update calls f with the lock held and wakes blocked connections.
@@ -659,8 +662,9 @@ func (l *link) update(f func()) {
 // proxy serves one connection until either end closes it.
 func (l *link) proxy(from net.Conn) {
 	l.mu.Lock()
-	addr := l.to
+	addr, roundTrip := l.to, l.roundTrip
 	l.mu.Unlock()
+	time.Sleep(roundTrip)
 	to, err := net.Dial("tcp", addr)
 	if err != nil {
 		from.Close()
@@ -693,7 +697,15 @@ func (l *link) pump(from, to net.Conn, direction int) {
 			l.changed.Wait()
 		}
 		l.waiting[direction]--
+		var delay time.Duration
+		if direction == inbound {
+			delay = l.roundTrip
+		}
+		if l.bytesPerSecond > 0 {
+			delay += time.Duration(n) * time.Second / time.Duration(l.bytesPerSecond)
+		}
 		l.mu.Unlock()
+		time.Sleep(delay)
 		if _, err := to.Write(buf[:n]); err != nil {
 			return
 		}

@@ -1425,3 +1425,51 @@ func TestHungLeader(t *testing.T) {
 		return nil
 	})
 }
+
+// TestSlowAppend checks that an entry which takes 15 s to reach the other voters is sent only once, and
+// that writes continue after it.
+func TestSlowAppend(t *testing.T) {
+	t.Parallel()
+	c, links := newLinkedCluster(t, nil, stableLeader)
+	c.start()
+	c.waitReady()
+	leader := c.leader()
+	c.converge()
+	for _, l := range links {
+		l.update(func() { l.bytesPerSecond = 40_000 })
+	}
+	logged := len(leader.logOutput())
+	leader.put(t, "app", "large", strings.Repeat("v", 600_000))
+	leader.put(t, "app", "k", "v")
+	if log := leader.logOutput()[logged:]; strings.Contains(log, "i/o timeout") {
+		t.Errorf("an append timed out:\n%s", log)
+	}
+}
+
+// TestDistantReplica adds a replica with a round trip of 400 ms.
+func TestDistantReplica(t *testing.T) {
+	t.Parallel()
+	c, links := newLinkedCluster(t, nil)
+	c.start()
+	c.waitReady()
+	leader, followers := c.roles()
+	far := followers[0]
+	api, raft := far.ports()
+	s := newShell(t, adminKey, leader)
+	eventually(t, waitTimeout, func() error { // until the leader has recorded that address
+		return s.command("node", "add", far.id, fmt.Sprintf("127.0.0.9:%d:%d", api, raft), "-replica").Run()
+	})
+	far.stop()
+	far.wipe()
+	for ids, l := range links {
+		if slices.Contains(ids[:], far.id) {
+			l.update(func() { l.roundTrip = 400 * time.Millisecond })
+		}
+	}
+	leader.put(t, "app", "k", "v")
+	far.start()
+	far.waitForStatus(t, http.StatusOK, "")
+	if got := far.get(t, "app", "k").Value; got != "v" {
+		t.Errorf("got %q, want v", got)
+	}
+}

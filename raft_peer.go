@@ -26,8 +26,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rpcTimeout is the default timeout for an RPC to another node.
-const rpcTimeout = time.Second
+const (
+	// rpcTimeout is the default timeout for an RPC to another node. If connecting takes longer, it
+	// continues in the background, and the next RPC finds the connection in the pool.
+	rpcTimeout = time.Second
+
+	// unpooledRPCTimeout is for an RPC over its own connection, which takes four round trips.
+	unpooledRPCTimeout = 3 * time.Second
+)
 
 // A peerRequest is an RPC to another node.
 type peerRequest struct {
@@ -223,15 +229,16 @@ func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout t
 // different directory identity.
 func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
 	found := false
-	for _, address := range append(p.addresses(m.Id), m.raftAddr()) {
-		var s nodeStatus
-		if s, err = p.statusAt(ctx, m.Id, address, rpcTimeout); err != nil {
+	query := func(address string) (nodeStatus, error) { return p.statusAt(ctx, m.Id, address, unpooledRPCTimeout) }
+	for r := range fanOut(uniqueStrings(p.addresses(m.Id), []string{m.raftAddr()}), query) {
+		if r.err != nil {
+			err = r.err
 			continue
 		}
-		if strconv.FormatUint(s.Identity, 10) != identity {
-			return nodeStatus{}, fmt.Errorf("another node at %s also has the ID %s; stop one of them", address, m.Id)
+		if strconv.FormatUint(r.value.Identity, 10) != identity {
+			return nodeStatus{}, fmt.Errorf("another node at %s also has the ID %s; stop one of them", r.target, m.Id)
 		}
-		status, found = s, true
+		status, found = r.value, true
 	}
 	if found {
 		return status, nil
@@ -254,7 +261,7 @@ func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (index uint64, 
 	}
 
 	err = p.node.network.send(p.node.ctx, peerRequest{
-		id: leader.Id, path: p.withSender("/join", 0), timeout: 2 * p.node.cfg.requestTimeout(),
+		id: leader.Id, path: p.withSender("/join", 0), timeout: 2*p.node.cfg.requestTimeout() + unpooledRPCTimeout,
 		addresses: append(p.addresses(leader.Id), leader.raftAddr()),
 	}, &index)
 	return index, err

@@ -48,8 +48,10 @@
 //   - awaitFuture: a future may never complete. Needed until issue 498 is fixed.
 //   - guardedTransport.AppendEntries (retry): a restarted node waits up to ten seconds for entries.
 //     Needed until Raft backs off less (issue 73).
-//   - guardedTransport.AppendEntries (size): a batch of 64 large values always times out on a slow
-//     link. Needed until Raft limits batches by size.
+//   - guardedTransport.AppendEntries (size): a follower receives and syncs 64 large values at once.
+//     Needed until Raft limits batches by size.
+//   - outboundRaftConn: a large append times out on a slow link, and is resent forever. Needed until
+//     Raft scales its timeout by size, as it does for a snapshot.
 //   - guardedTransport.announceCommit: a follower learns of a commit up to 40 ms late, which delays
 //     its watches and the writes that it forwards. Needed until Raft sends the commit index as soon
 //     as it advances (issue 282). The method's comment explains why this is safe.
@@ -70,6 +72,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -91,14 +94,20 @@ type guardedTransport struct {
 // maxPooledConns limits the idle Raft connections to each node.
 const maxPooledConns = 4
 
+// A Raft RPC may take raftTimeout, plus the time to send it at minReplicationRate. Elections do not
+// wait that long.
+const (
+	raftTimeout        = 10 * time.Second
+	minReplicationRate = raft.DefaultTimeoutScale / 10 // bytes per second, as Raft allows a snapshot
+)
+
 // openTransport returns a Raft transport that uses the node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
 		Stream:  raftStream{n.network.listen(n.network.raftConns), n.histories.check},
 		Logger:  log,
 		MaxPool: maxPooledConns,
-		// Long enough for a batch of large values on a slow network. Elections do not wait for it.
-		Timeout: 10 * time.Second,
+		Timeout: raftTimeout,
 	}
 	return newGuardedTransport(raft.NewNetworkTransportWithConfig(&conf), n)
 }
@@ -358,7 +367,7 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 	for i, e := range entries {
 		size += len(e.Data)
 		if i > 0 && size > maxAppendBytes {
-			return entries[:i]
+			return slices.Clone(entries[:i]) // lets the others be freed
 		}
 	}
 	return entries
@@ -443,7 +452,32 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 		c.Close()
 		return nil, peerDialError(id, err)
 	}
-	return c, nil
+	return &outboundRaftConn{Conn: c}, nil
+}
+
+// An outboundRaftConn extends the deadline of an RPC by its size. Progress would be no measure, because
+// the kernel and proxies accept megabytes long before the peer has them. A dead peer still fails its
+// heartbeats, and deadPeerTimeout still applies.
+type outboundRaftConn struct {
+	net.Conn
+	requested time.Time // the deadline that Raft has set for the current RPC
+	bySize    time.Time // the deadline for what has been written of it
+}
+
+// SetDeadline implements net.Conn. Raft calls it at the start of each RPC.
+func (c *outboundRaftConn) SetDeadline(t time.Time) error {
+	c.requested = t
+	c.bySize = time.Now().Add(raftTimeout)
+	return c.Conn.SetDeadline(t)
+}
+
+// Write implements net.Conn.
+func (c *outboundRaftConn) Write(b []byte) (int, error) {
+	if seconds := len(b) / minReplicationRate; seconds > 0 { // Raft writes up to 256 KiB, or one entry
+		c.bySize = c.bySize.Add(time.Duration(seconds) * time.Second)
+		c.Conn.SetDeadline(laterTime(c.requested, c.bySize))
+	}
+	return c.Conn.Write(b)
 }
 
 // Accept implements net.Listener.
