@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"go.etcd.io/bbolt"
 )
 
 // TestKeyHistorySearch checks that the skip list finds any event of a key in few steps, however
@@ -107,7 +109,7 @@ func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint
 }
 
 // TestPastRevisions makes random changes to two namespaces, with trims in between, and checks that
-// every revision still in the audit log reads back exactly as it was.
+// every revision reads back exactly as it was, unless its namespace has lost a later event.
 func TestPastRevisions(t *testing.T) {
 	sequentialTest(t)
 	t.Parallel()
@@ -118,9 +120,15 @@ func TestPastRevisions(t *testing.T) {
 		entries map[string]map[string]string
 	}
 	var checkpoints []checkpoint
+	changedAt := map[string][]uint64{}
 	for i := range 3000 {
 		ns := []string{"a", "b"}[r.IntN(2)]
-		ts.apply(randomChanges(r, ns))
+		if 400 < i && i < 1500 { // b is quiet around the last trimmed revision
+			ns = "a"
+		}
+		if res := ts.apply(randomChanges(r, ns))[0]; res.changed > 0 {
+			changedAt[ns] = append(changedAt[ns], res.rev)
+		}
 		if i%700 == 699 {
 			ts.apply(ts.trimCommand(ts.st.applied().Trimmed.Rev + 200))
 		}
@@ -136,12 +144,21 @@ func TestPastRevisions(t *testing.T) {
 	for _, cp := range checkpoints {
 		if cp.rev < trimmedRev {
 			trimmed++
-			err := ts.st.view(func(v *view) error {
-				_, err := v.entriesAt("a", "", "", cp.rev)
-				return err
-			})
-			if err == nil || asProblem(err).kind != errGone {
-				t.Fatalf("trimmed revision %d: got %v, want errGone", cp.rev, err)
+			for ns, entries := range cp.entries {
+				isLost := func(rev uint64) bool { return cp.rev < rev && rev <= trimmedRev }
+				if !slices.ContainsFunc(changedAt[ns], isLost) {
+					if _, got := readNamespaceAt(t, ts.st, ns, "", "", cp.rev); !cmp.Equal(entries, got) {
+						t.Fatalf("%s at the trimmed revision %d: got %v, want %v", ns, cp.rev, got, entries)
+					}
+					continue
+				}
+				err := ts.st.view(func(v *view) error {
+					_, err := v.entriesAt(ns, "", "", cp.rev)
+					return err
+				})
+				if !errors.Is(err, errGone) {
+					t.Fatalf("%s at the trimmed revision %d: got %v, want errGone", ns, cp.rev, err)
+				}
 			}
 			continue
 		}
@@ -488,4 +505,37 @@ func TestRevertIndex(t *testing.T) {
 			t.Fatalf("step %d, %s: got %v, want %v", step, c.Op, got, want)
 		}
 	}
+}
+
+// TestPinnedRevisionAfterTrim checks that a past state stays readable until its own namespace loses a
+// later event, or the revision may be one that a restore has lost.
+func TestPinnedRevisionAfterTrim(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("common", "k", "pinned"), setCommand("web", "k", "2"), setCommand("web", "k", "3"), setCommand("api", "k", "4"))
+	ts.apply(setCommand("web", "k", "5"), ts.trimCommand(4))
+	s := newReadOnlyServer(ts)
+	check := func(ref, want string) {
+		t.Helper()
+		for _, path := range []string{ref, ref + "/k"} {
+			if resp := serveGet(t, s, "/api/v1/config/"+path+"?stale"); !strings.Contains(string(resp.body), want) {
+				t.Errorf("%s: got %v, want %s", path, resp, want)
+			}
+		}
+	}
+	check("common@1", "pinned")
+	check("common@2", "pinned")
+	check("web@2", "errors/gone")
+	check("web@3", `"value":"3"`)
+
+	ts.tamper(func(tx *bbolt.Tx) error {
+		rebaseRestoredState(tx, ts.st.applied(), backupHeader{})
+		return nil
+	})
+	ts.index = ts.st.applied().index
+	restored := ts.st.applied().Revision
+	ts.apply(setCommand("web", "k", "new"), ts.trimCommand(restored+1))
+	check("common@1", "pinned")
+	check("common@7", "errors/gone")
+	check(fmt.Sprint("common@", restored), "pinned")
 }
