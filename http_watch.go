@@ -4,6 +4,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -349,7 +350,11 @@ func (es *eventStream) run(changed subscription) error {
 // send writes and flushes a chunk of the stream. Every chunk, even a keep-alive, counts as a read of
 // the stream's namespace. A stream of all namespaces reads only those whose events it sends.
 func (es *eventStream) send(chunk []byte) error {
-	es.c.recordUse(http.StatusOK)
+	status := http.StatusOK
+	if bytes.HasPrefix(chunk, []byte(":")) { // a keep-alive
+		status = http.StatusNotModified
+	}
+	es.c.recordUse(status)
 	if es.c.ns == "" {
 		es.c.read = nil
 	}
@@ -387,12 +392,11 @@ func (es *eventStream) next(v *view) (chunk []byte, more bool, err error) {
 		return nil, false, errGone
 	}
 
-	scanned := 0
+	var budget scanBudget
 	for e := range v.eventsAfter(es.last) {
-		if scanned == maxEventsPerView || len(chunk) > streamChunkBytes {
+		if !budget.take(e) || len(chunk) > streamChunkBytes {
 			return chunk, true, nil
 		}
-		scanned++
 		es.last = e.id
 		if es.filter(e) {
 			chunk = fmt.Appendf(chunk, "id: %v\nevent: %s\ndata: %s\n\n", e.id, e.field("action"), es.c.exposeEvent(e))

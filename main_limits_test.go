@@ -5,7 +5,6 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -22,6 +21,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -162,6 +162,10 @@ func TestLimits(t *testing.T) {
 // events.
 func TestLongAuditLog(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testLongAuditLog) // so that no transaction ends for lack of time
+}
+
+func testLongAuditLog(t *testing.T) {
 	w := newTestStore(t, t.TempDir())
 	first := setCommand("app", "first", "v")
 	first.CorrelationID = "first"
@@ -332,18 +336,6 @@ func TestRuleCacheMemory(t *testing.T) {
 		}
 		runtime.KeepAlive(&cache)
 	}
-}
-
-// An errHookContext calls onErr on every call to Err. Listing and verification call Err between
-// read transactions.
-type errHookContext struct {
-	context.Context
-	onErr func()
-}
-
-func (c errHookContext) Err() error {
-	c.onErr()
-	return c.Context.Err()
 }
 
 func TestManyRecipientSequences(t *testing.T) {
@@ -717,6 +709,10 @@ func TestForwarderWarnsOfHang(t *testing.T) {
 // TestAuthorScanLimit checks that a search for an author ends its page early, and misses nothing.
 func TestAuthorScanLimit(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testAuthorScanLimit) // so that no page ends for lack of time
+}
+
+func testAuthorScanLimit(t *testing.T) {
 	ts := newTestStore(t, t.TempDir())
 	var want []string
 	for i := range maxAuthorScanBytes>>20 + 2 {

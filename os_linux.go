@@ -53,6 +53,15 @@ func uptime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
+// setReadAhead turns readahead on or off for a mapped file. A failure costs only speed.
+func setReadAhead(address uintptr, size int64, on bool) {
+	advice := unix.MADV_RANDOM
+	if on {
+		advice = unix.MADV_NORMAL // unlike MADV_SEQUENTIAL, it also helps a backward scan
+	}
+	unix.Syscall(unix.SYS_MADVISE, address, uintptr(size), uintptr(advice))
+}
+
 // setTCPUserTimeout makes the connection fail if sent data remains unacknowledged for timeout. The
 // kernel's default is about 15 minutes.
 func setTCPUserTimeout(c *net.TCPConn, timeout time.Duration) {

@@ -24,6 +24,8 @@ func fileStamp(info fs.FileInfo) string {
 // uptime follows the wall clock, so clock jumps go undetected.
 func uptime() time.Duration { return time.Duration(time.Now().UnixNano()) }
 
+func setReadAhead(uintptr, int64, bool) {}
+
 // setTCPUserTimeout keeps the system's default timeout.
 func setTCPUserTimeout(*net.TCPConn, time.Duration) {}
 

@@ -154,15 +154,12 @@ func (n *raftNode) startRaft() error {
 	if err != nil {
 		return err
 	}
-	cache, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs)
-	if err != nil {
-		return err
-	}
 	trans := openTransport(n, conf.Logger)
 	if err := n.identity.markUsed(); err != nil { // must precede the first vote
 		return err
 	}
-	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, cachedLog{cache, n.logs}, n.logs, n.snapshots, trans)
+	machine := &fsm{store: n.store, disk: n.disk, log: n.log, interrupt: n.ctx.Err}
+	r, err := raft.NewRaft(conf, machine, &cachedLog{raftLog: n.logs}, n.logs, n.snapshots, trans)
 	if err != nil {
 		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, adviceRejoin)
 	}

@@ -91,7 +91,7 @@ func (n *raftNode) compactLoop() error {
 			if time.Now().Before(retryAt[i]) {
 				continue
 			}
-			if err := step.run(); err != nil {
+			if err := step.run(); err != nil && n.ctx.Err() == nil {
 				n.log.Warn("cannot reclaim disk space", "error", err)
 				retryAt[i] = time.Now().Add(step.retryDelay)
 			}

@@ -12,6 +12,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math/bits"
 	"os"
 	"path/filepath"
 	"slices"
@@ -65,7 +66,7 @@ func openLogFile(path string) (f logFile, err error) {
 	// Every append writes the whole freelist, which rewrite keeps short. With NoFreelistSync, bbolt
 	// would rebuild it at startup in its own goroutine, where corruption causes a panic that we cannot
 	// turn into a useful message.
-	opts := &bbolt.Options{Timeout: time.Second, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize(1 << 30)}
+	opts := &bbolt.Options{Timeout: time.Second, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize(1<<30, bits.UintSize)}
 	err = recoverTx(path, func() (err error) {
 		f.db, err = raftboltdb.New(raftboltdb.Options{Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: opts})
 		return err
@@ -193,20 +194,6 @@ func (l *raftLog) discardSuperseded(next uint64) error {
 	}
 	l.superseded.Store(last)
 	return l.db.DeleteRange(0, last)
-}
-
-// A cachedLog lets replication read new entries from memory.
-type cachedLog struct {
-	*raft.LogCache
-	log *raftLog
-}
-
-// GetLog implements raft.LogStore. The cache may still hold superseded entries that were never committed.
-func (c cachedLog) GetLog(index uint64, e *raft.Log) error {
-	if index <= c.log.superseded.Load() {
-		return raft.ErrLogNotFound
-	}
-	return c.LogCache.GetLog(index, e)
 }
 
 // GetLog implements raft.LogStore.
@@ -495,6 +482,22 @@ type snapshotSink struct {
 	store       *snapshotStore
 	index, term uint64
 	closed      bool
+	unsynced    int // bytes
+}
+
+// maxUnsyncedBytes bounds the sync that ends a snapshot, even a canceled one. Nothing can interrupt
+// that sync, so a stopping node waits for it.
+const maxUnsyncedBytes = 16 << 20
+
+// Write implements raft.SnapshotSink.
+func (s *snapshotSink) Write(b []byte) (int, error) {
+	n, err := s.SnapshotSink.Write(b)
+	s.unsynced += n
+	if err != nil || s.unsynced < maxUnsyncedBytes {
+		return n, err
+	}
+	s.unsynced = 0
+	return n, syncFile(filepath.Join(s.store.dir, s.ID()+".tmp", "state.bin"))
 }
 
 // Close implements raft.SnapshotSink.

@@ -548,3 +548,50 @@ func TestBackgroundAppend(t *testing.T) {
 		})
 	}
 }
+
+// TestLogCache checks that the cache stays within its limits, and agrees with the file through random
+// appends, truncations and snapshots from a leader.
+func TestLogCache(t *testing.T) {
+	t.Parallel()
+	d := newDisk(t.TempDir(), 0, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	l, err := openRaftLog(d, func() *appliedState { return new(appliedState) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.db.Close()
+	c, rng := &cachedLog{raftLog: l}, seededRand(t)
+	last := uint64(10)
+	store := func(term uint64, size int) {
+		last++
+		c.StoreLog(&raft.Log{Index: last, Term: term, Data: make([]byte, size)})
+	}
+	for term := range uint64(40) {
+		for range 3 {
+			store(term, 10)
+		}
+		if rng.IntN(3) == 0 {
+			c.DeleteRange(last-1, last)
+			last -= 2
+		}
+		for index := last - 8; index <= last+2; index++ {
+			var cached, stored raft.Log
+			if c.GetLog(index, &cached) != l.GetLog(index, &stored) || !bytes.Equal(cached.Extensions, stored.Extensions) {
+				t.Fatalf("entry %d: got %v, want %v", index, cached, stored)
+			}
+		}
+		if rng.IntN(3) == 0 {
+			last += 2
+		}
+	}
+
+	for _, tt := range []struct{ count, size, want int }{
+		{maxCachedEntries + 1, 10, maxCachedEntries}, {3, maxCachedBytes / 2, 2}, {1, maxCachedBytes + 1, 1},
+	} {
+		for range tt.count {
+			store(40, tt.size)
+		}
+		if len(c.entries) != tt.want {
+			t.Errorf("%v: %d entries are cached", tt, len(c.entries))
+		}
+	}
+}

@@ -324,7 +324,7 @@ func (ms *membership) monitorLeader() error {
 		members := memberIDs(ms.all())
 		if joined := strings.Join(members, " "); joined != logged {
 			logged = joined
-			if err := ms.warnIfConfigDiffers(members); err != nil {
+			if err := ms.warnIfConfigDiffers(members); err != nil && ms.node.ctx.Err() == nil {
 				return err
 			}
 		}
@@ -568,6 +568,8 @@ func (ms *membership) removedAt(id string) (uint64, error) {
 		s = cached.(removalStatus)
 	}
 	err := ms.node.store.view(func(v *view) error {
+		defer v.readAhead()()
+		v.interrupt = ms.node.ctx.Err
 		pos := v.appliedState()
 		for e := range v.eventsBackward("", revisionEnd(pos.Revision)) {
 			if e.id.Rev <= s.revision {
@@ -750,9 +752,10 @@ func (s *server) putNode(c *request) error {
 		current, _ = n.members.get(desired.Id)
 		return current.voter != current.replica
 	})
-	status := http.StatusCreated
-	if isMember {
-		status = http.StatusOK
+	status := http.StatusOK
+	if !isMember {
+		status = http.StatusCreated
+		n.peers.status(ctx, desired.Id, 0) // connects to a distant node, which would seem unreachable
 	}
 	return c.sendJSON(status, n.members.rows(c.r.Context(), current)[0])
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -330,7 +332,7 @@ func TestLimitEntries(t *testing.T) {
 type scriptedFollower struct {
 	*raftNode
 	t      *testing.T
-	cache  cachedLog
+	cache  *cachedLog
 	leader *raft.NetworkTransport
 	addr   raft.ServerAddress
 	close  func()
@@ -343,9 +345,8 @@ func startScriptedFollower(t *testing.T, ts *testStore) *scriptedFollower {
 	n := newReadOnlyServer(ts).node
 	openFiles(t, n)
 	n.logs.applied = n.store.applied
-	cache, _ := raft.NewLogCache(128, n.logs)
 	inner := newTCPTransport(t)
-	f := &scriptedFollower{raftNode: n, t: t, cache: cachedLog{cache, n.logs}, leader: newTCPTransport(t), addr: inner.LocalAddr()}
+	f := &scriptedFollower{raftNode: n, t: t, cache: &cachedLog{raftLog: n.logs}, leader: newTCPTransport(t), addr: inner.LocalAddr()}
 	conf, err := n.raftConfig()
 	if err != nil {
 		t.Fatal(err)
@@ -480,5 +481,33 @@ func TestCommitBeforeSync(t *testing.T) {
 			return fmt.Errorf("got the commit index %d, want 1", got)
 		}
 		return nil
+	})
+}
+
+// TestRaftDeadline checks how long an RPC waits for a peer that takes the request and never responds.
+func TestRaftDeadline(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		defer near.Close()
+		go io.Copy(io.Discard, far)
+		conn := &outboundRaftConn{Conn: near}
+		for _, tt := range []struct {
+			name            string
+			bytes           int
+			requested, want time.Duration
+		}{
+			{"append", 1 << 20, raftTimeout, 50 * time.Second},
+			{"heartbeat after an append", 200, raftTimeout, 10 * time.Second},
+			{"start of a snapshot", 1 << 20, time.Hour, time.Hour},
+		} {
+			start := time.Now()
+			conn.SetDeadline(start.Add(tt.requested))
+			conn.Write(make([]byte, tt.bytes))
+			conn.Read(make([]byte, 1))
+			if waited := time.Since(start); waited != tt.want {
+				t.Errorf("%s: waited for %v, want %v", tt.name, waited, tt.want)
+			}
+		}
 	})
 }

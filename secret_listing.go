@@ -45,10 +45,19 @@ func (s *server) listSecrets(c *request) error {
 	if selected.validate() != nil {
 		return errBadRequest.errorf("namespaces must be a comma-separated list of namespaces or patterns such as *-production")
 	}
+	budget := min(maxSecretsPageTime, time.Duration(s.cfg.Cluster.MaxStaleness)*time.Millisecond/4)
+	start := time.Now()
+	isScanning := false
 	anyAge := freshness{level: staleRead} // the list itself reads the rest
-	if err := s.readInSteps(c, anyAge, func(v *view) (bool, error) { return s.endedSecrets.scan(v, maxEventsPerView), nil }); err != nil {
+	err := s.readInSteps(c, &anyAge, func(v *view) (more bool, _ error) {
+		isScanning = s.endedSecrets.scan(v)
+		return isScanning && time.Since(start) < budget, nil
+	})
+	if err != nil {
 		return err
 	}
+	budget -= time.Since(start)
+
 	return s.sendList(c, 'e', 1000, 10000, func(v *view, p *page) {
 		if rules := s.directory(v).rules; len(rules.all) == 1 && rules.always != nil {
 			p.extras.addNote(codeAlwaysUnprotected, []string{alwaysRecipient}, fmt.Sprintf(`any writer of %s can change `+
@@ -57,7 +66,11 @@ func (s *server) listSecrets(c *request) error {
 		unmatched := v.unmatchedPatterns(selected, c.caller)
 		p.extras.addNote(codeNoMatch, unmatched, "no readable namespace matches "+joinKeys(unmatched)+"; check the spelling")
 
-		budget := min(maxSecretsPageTime, time.Duration(s.cfg.Cluster.MaxStaleness)*time.Millisecond/4)
+		if isScanning { // the next page starts at the same place
+			p.startedAt = start // clients refuse the same cursor twice
+			p.endBefore(cmp.Or(p.from, "/"))
+			return
+		}
 		list := secretsPage{page: p, s: s, v: v, ownerOf: c.keyOwners(v), deadline: time.Now().Add(budget)}
 		fromNS, _, _ := strings.Cut(p.from, "/")
 		for n := range v.namespaces("", fromNS) {
@@ -85,7 +98,7 @@ func (v *view) unmatchedPatterns(all patterns, k caller) []string {
 	return unmatched
 }
 
-// maxSecretsPageTime ends a page of secrets early. A node's first listing reads their whole history,
+// maxSecretsPageTime ends a page of secrets early. A node's first listing reads the whole history,
 // and in one page that could exceed MaxStaleness or a client's timeout.
 const maxSecretsPageTime = time.Second
 

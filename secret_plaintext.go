@@ -11,7 +11,6 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 )
@@ -196,8 +195,8 @@ type endedSecrets struct {
 	byNamespace map[string][]eventID
 }
 
-// scan reads up to limit new events, and reports whether more remain.
-func (x *endedSecrets) scan(v *view, limit int) (more bool) {
+// scan reads as many new events as one view allows, and reports whether more remain.
+func (x *endedSecrets) scan(v *view) (more bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.byNamespace == nil {
@@ -206,9 +205,9 @@ func (x *endedSecrets) scan(v *view, limit int) (more bool) {
 	if trimmed := v.appliedState().Trimmed; x.through.before(trimmed) {
 		x.through = trimmed
 	}
+	var budget scanBudget
 	for e := range v.eventsAfter(x.through) {
-		limit--
-		if limit < 0 {
+		if !budget.take(e) {
 			return true
 		}
 		x.through = e.id
@@ -221,7 +220,8 @@ func (x *endedSecrets) scan(v *view, limit int) (more bool) {
 
 // revisions returns, by key, the revisions that ended a secret of ns, as far as v shows them.
 func (x *endedSecrets) revisions(v *view, ns string) map[string][]uint64 {
-	x.scan(v, math.MaxInt)
+	for x.scan(v) { // only the events since listSecrets has scanned
+	}
 	x.mu.Lock()
 	ids := x.byNamespace[ns]
 	x.mu.Unlock()

@@ -129,7 +129,7 @@ func writePartialBackup(st *store, name string, damage error) error {
 
 // writeSalvagedBackup writes a backup of st to the file name, and returns its revision.
 func writeSalvagedBackup(st *store, name string) (revision uint64, _ error) {
-	state, h, err := st.copyState()
+	state, h, err := st.copyState(nil)
 	if err != nil {
 		return 0, err
 	}
