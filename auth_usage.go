@@ -60,10 +60,17 @@ func (c *request) recordUse(status int) {
 	case c.caller.keys == nil: // not authenticated, perhaps because the node is still starting
 	case isRejected:
 	case status/100 == 2 || status == http.StatusNotModified:
-		c.s.node.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now())
+		c.s.node.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now(), c.isIdle(status))
 	default:
-		c.s.node.usage.record(c.caller, nil, nil, "", time.Now())
+		c.s.node.usage.record(c.caller, nil, nil, "", time.Now(), c.isIdle(status))
 	}
+}
+
+// isIdle reports whether a request is one that an instance repeats while nothing changes.
+func (c *request) isIdle(status int) bool {
+	isCheckIn := c.r.Method == http.MethodPost && c.r.URL.Path == rolloutsPath
+	isFailedPoll := c.query.Has("wait") && status >= http.StatusBadRequest // as that of a deleted layer
+	return status == http.StatusNotModified || c.unchanged || isCheckIn || isFailedPoll
 }
 
 // mayHaveExisted is false for a namespace that never existed. A long poll or a dry run can name
@@ -106,6 +113,9 @@ const (
 	// usageFile holds a usageSummary as JSON.
 	usageFile = "usage"
 
+	// idleSaveInterval is how often the file is rewritten for idle requests alone. It can have megabytes.
+	idleSaveInterval = time.Hour
+
 	// maxReadsPerKey limits the records of one API key, whose tokens can have any number of principals.
 	maxReadsPerKey = 10_000
 	// maxRevokedKeys limits how many API keys keep their records after they have been removed.
@@ -121,7 +131,8 @@ type usageLog struct {
 	lastUsed      map[string]time.Time               // by apiKey.usageID
 	since         time.Time                          // nothing is known about earlier requests
 	droppedBefore time.Time                          // records that were last updated before this may be missing
-	dirty         bool                               // changed since the last save
+	dirty         bool                               // changed since the last save, other than by idle requests
+	hasIdleUse    bool                               // idle requests have advanced some times since the last save
 }
 
 type readKey struct{ principal, ns string }
@@ -161,13 +172,20 @@ func newUsageLog() *usageLog {
 
 // record records that a caller used their API keys, and read the given namespaces from an address.
 // A token's read is attributed to each API key that allowed it. A new record is added only if
-// existed accepts its namespace.
-func (u *usageLog) record(who caller, namespaces []string, existed func(ns string) bool, address string, now time.Time) {
+// existed accepts its namespace. See request.isIdle for isIdle.
+func (u *usageLog) record(who caller, namespaces []string, existed func(ns string) bool, address string, now time.Time, isIdle bool) {
 	now = now.UTC()
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.dirty = true
+	if isIdle {
+		u.hasIdleUse = true
+	} else {
+		u.dirty = true
+	}
 	for _, k := range who.keys {
+		if u.lastUsed[k.usageID()].IsZero() {
+			u.dirty = true
+		}
 		u.lastUsed[k.usageID()] = now
 		name := cmp.Or(k.Name, k.Principal)
 		for _, ns := range namespaces {
@@ -175,12 +193,22 @@ func (u *usageLog) record(who caller, namespaces []string, existed func(ns strin
 			if !isAllowed {
 				continue
 			}
-			hasRecord := u.reads[name][readKey{who.principal, ns}] != nil
-			if hasRecord || existed(ns) {
-				u.add(readRecord{Namespace: ns, Principal: who.principal, FirstRead: now, LastRead: now, Source: address, APIKey: name})
+			old := u.reads[name][readKey{who.principal, ns}]
+			if old == nil && !existed(ns) {
+				continue
 			}
+			if old == nil || !old.coversSource(address) {
+				u.dirty = true
+			}
+			u.add(readRecord{Namespace: ns, Principal: who.principal, FirstRead: now, LastRead: now, Source: address, APIKey: name})
 		}
 	}
+}
+
+// coversSource reports whether the record lists an address, or has more than it can list.
+func (r *readRecord) coversSource(address string) bool {
+	isEarlier := slices.ContainsFunc(r.EarlierSources, func(s readSource) bool { return s.Source == address })
+	return r.Source == address || isEarlier || r.MoreSources
 }
 
 // markIncomplete notes that the cluster's record may lack any request until now.
@@ -357,15 +385,14 @@ func (u *usageLog) load(dir string, log *slog.Logger) {
 //
 // Requests wait for u.mu, so it is held only to copy the summary.
 func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir string, log *slog.Logger) error {
+	lastSave := time.Now()
 	for running, failed := true, false; running; {
 		running = sleepContext(ctx, interval)
-		u.mu.Lock()
-		changed := u.dirty
-		u.dirty = false
-		u.mu.Unlock()
-		if !changed && !failed {
+		savesIdleUse := !running || time.Since(lastSave) >= idleSaveInterval
+		if !u.takeChanges(savesIdleUse) && !failed {
 			continue
 		}
+		lastSave = time.Now()
 		data, err := json.Marshal(u.summary(usageQuery{reads: true, keys: true}), replaceInvalidUTF8)
 		if err == nil {
 			err = writeFileSync(filepath.Join(dir, usageFile), data)
@@ -375,6 +402,19 @@ func (u *usageLog) saveEvery(ctx context.Context, interval time.Duration, dir st
 		}
 	}
 	return nil
+}
+
+// takeChanges reports whether there is something to save, and if so, counts it as saved.
+func (u *usageLog) takeChanges(withIdleUse bool) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	isIdleUseDue := withIdleUse && u.hasIdleUse
+	if !u.dirty && !isIdleUseDue {
+		return false
+	}
+	u.dirty = false
+	u.hasIdleUse = false
+	return true
 }
 
 // handleRPC serves a peer's collectUsage.

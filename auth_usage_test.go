@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -256,12 +257,12 @@ func TestUsageLimits(t *testing.T) {
 	ring := newKeyRing(keys, nil)
 	u := newUsageLog()
 	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.1", start)
-	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.2", start.Add(time.Second))
+	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.1", start, false)
+	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.2", start.Add(time.Second), false)
 	token := ring.inherit(caller{}, "ci", func(requiredClaims) bool { return true })
 	for i := range maxReadsPerKey + 1 {
 		token.principal = fmt.Sprint("job", i)
-		u.record(token, []string{"shop"}, everyKey, "10.0.0.3", start.Add(time.Duration(i)*time.Minute))
+		u.record(token, []string{"shop"}, everyKey, "10.0.0.3", start.Add(time.Duration(i)*time.Minute), false)
 	}
 
 	query := func(apiKey string) usageSummary {
@@ -286,7 +287,7 @@ func TestUsageLimits(t *testing.T) {
 	}
 	for i := range maxRevokedKeys {
 		gone := newKeyRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}}, nil)
-		u.record(gone.keys[0].caller, []string{"shop"}, everyKey, "", start.Add(time.Hour))
+		u.record(gone.keys[0].caller, []string{"shop"}, everyKey, "", start.Add(time.Hour), false)
 	}
 	u.prune(keys[:2])
 	if query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
@@ -407,7 +408,7 @@ func TestUsageSavedPeriodically(t *testing.T) {
 		u.load(dir, log)
 		go u.saveEvery(t.Context(), time.Minute, dir, log)
 		for _, ns := range []string{"first", "second"} {
-			u.record(ring.keys[0].caller, []string{ns}, everyKey, "10.0.0.1", time.Now())
+			u.record(ring.keys[0].caller, []string{ns}, everyKey, "10.0.0.1", time.Now(), false)
 			time.Sleep(time.Minute)
 			synctest.Wait()
 			loaded, q := newUsageLog(), usageQuery{reads: true, keys: true, namespace: ns}
@@ -416,6 +417,56 @@ func TestUsageSavedPeriodically(t *testing.T) {
 				t.Errorf("saved summary (-want +got):\n%s", d)
 			}
 		}
+	})
+}
+
+// TestIdleUsageSavedHourly checks which requests rewrite the file within a minute.
+func TestIdleUsageSavedHourly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("web", "k", "v"), setCommand("api", "k", "v"))
+		s := newReadOnlyServer(w)
+		running, stop := context.WithCancel(t.Context())
+		defer stop()
+		go s.node.usage.saveEvery(running, time.Minute, w.st.dir, s.log)
+		check := func(name string, within time.Duration, want bool) {
+			time.Sleep(within)
+			synctest.Wait()
+			if isSaved := os.Remove(filepath.Join(w.st.dir, usageFile)) == nil; isSaved != want {
+				t.Errorf("%s: saved is %t after %v", name, isSaved, within)
+			}
+		}
+		poll := func(ns, from string) {
+			r := newAdminRequest(t.Context(), "/api/v1/config/"+ns+"?stale&wait=10s", "If-None-Match", `"1"`)
+			r.RemoteAddr = from + ":1"
+			s.ServeHTTP(httptest.NewRecorder(), r)
+		}
+
+		poll("web", "10.0.0.1")
+		check("the first poll", time.Minute, true)
+		poll("web", "10.0.0.2")
+		check("a new address", time.Minute, true)
+		poll("web", "10.0.0.1")
+		poll("missing", "10.0.0.1")
+		check("unchanged polls", 55*time.Minute, false)
+		check("unchanged polls", 5*time.Minute, true)
+		check("no request", 2*time.Hour, false)
+		for range 2 {
+			poll("api", "10.0.0.1")
+			check("a poll that returns settings", time.Minute, true)
+		}
+
+		checkIn := newAdminRequest(t.Context(), rolloutsPath)
+		checkIn.Method = http.MethodPost
+		s.ServeHTTP(httptest.NewRecorder(), checkIn)
+		check("a check-in", time.Minute, false)
+		startRequest(s, "/api/v1/audit/web?stale", "Accept", "text/event-stream")
+		check("a new stream", time.Minute, true)
+		check("its keep-alives", time.Minute, false)
+		close(s.closing)
+		stop()
+		check("shutdown", 0, true)
 	})
 }
 
