@@ -112,4 +112,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
+          # Holds a state.db of 350 MB, or about 200,000 changes. Allow six times its size.
           requests: {storage: 2Gi}
