@@ -1446,6 +1446,26 @@ func TestSlowAppend(t *testing.T) {
 	}
 }
 
+// TestSlowForwardedPreview checks that a follower relays a dry run whose response outlasts RequestTimeout.
+func TestSlowForwardedPreview(t *testing.T) {
+	t.Parallel()
+	c, links := newLinkedCluster(t, nil, stableLeader, withConfig("Cluster", "RequestTimeout", 5000))
+	c.start()
+	c.waitReady()
+	leader, followers := c.roles()
+	leader.put(t, "app", "large", strings.Repeat("v", 700_000))
+	c.converge()
+	l := links[[2]string{followers[0].id, leader.id}]
+	l.update(func() { l.bytesPerSecond = 100_000 })
+	eventually(t, waitTimeout, func() error {
+		resp, err := do("PATCH", followers[0].url+"/api/v1/config/copy?from=app&dry-run", adminKey, "")
+		if err != nil || len(resp.body) < 700_000 {
+			return fmt.Errorf("got %v (%v), want the preview", resp, err)
+		}
+		return nil
+	})
+}
+
 // TestDistantReplica adds a replica with a round trip of 400 ms.
 func TestDistantReplica(t *testing.T) {
 	t.Parallel()
