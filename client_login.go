@@ -161,7 +161,10 @@ func (c *apiClient) configureKey(spec serverSpec, key string, saved savedLogin) 
 // CONFMAN_CA.
 func (c *apiClient) configure(login savedLogin) error {
 	base := http.DefaultTransport.(*http.Transport).Clone()
-	base.DialContext = c.dial
+	dialer := &hostDialer{resolve: net.DefaultResolver.LookupIPAddr}
+	base.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		return c.dial(ctx, dialer, network, address)
+	}
 	// After a timeout, HTTP/2 would reuse the dead connection.
 	base.Protocols = new(http.Protocols)
 	base.Protocols.SetHTTP1(true)
@@ -268,7 +271,7 @@ func (t *trustTransport) CloseIdleConnections() { t.current.Load().CloseIdleConn
 
 // dial connects to a node. It fails if the local node has stopped, because another process may
 // have taken over its port and must not receive the API key.
-func (c *apiClient) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (c *apiClient) dial(ctx context.Context, dialer *hostDialer, network, address string) (net.Conn, error) {
 	if c.localDataDir != "" && !isDirLocked(c.localDataDir) {
 		start := programName()
 		if filepath.Dir(c.localDataDir) == serviceDataDir {
@@ -276,7 +279,7 @@ func (c *apiClient) dial(ctx context.Context, network, address string) (net.Conn
 		}
 		return nil, fmt.Errorf(`the server for %s is not running; start it with "%s"`, c.localDataDir, start)
 	}
-	return dialHost(ctx, network, address)
+	return dialer.dial(ctx, network, address)
 }
 
 // warnIfAmbiguous names the server, once, if the user may have meant another one.

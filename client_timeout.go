@@ -11,28 +11,35 @@ import (
 	"net/http/httptrace"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 const (
-	// lookupTimeout outlasts a silent name server, to which the resolver gives 5 s.
-	lookupTimeout = 8 * time.Second
+	// lookupTimeout outlasts a silent name server, to which the resolver gives 5 s, for a name and
+	// one search domain.
+	lookupTimeout = 12 * time.Second
 	// dialTimeout limits connecting, after the lookup.
 	dialTimeout = 3 * time.Second
 	// nextAddressDelay is the head start of each address of a host over the next, as in RFC 8305.
 	nextAddressDelay = 250 * time.Millisecond
-	// jobPingInterval is the pause between the pings during an apiRequest.job.
+	// jobPingInterval is the pause between the pings during a slowJob.
 	jobPingInterval = 3 * time.Second
 )
 
-// dialHost connects to an address. A net.Dialer would have one timeout for the lookup and the connection.
-func dialHost(ctx context.Context, network, address string) (net.Conn, error) {
+// A hostDialer is like a net.Dialer with separate timeouts for the lookup and the connection.
+type hostDialer struct {
+	resolve    func(ctx context.Context, host string) ([]net.IPAddr, error)
+	timedOutAt atomic.Pointer[time.Time] // when a lookup last failed although it had lookupTimeout
+}
+
+func (d *hostDialer) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: dialTimeout}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
 		return dialer.DialContext(ctx, network, address)
 	}
-	ips, err := lookUpHost(host, silenceTimerOf(ctx))
+	ips, err := d.lookUp(host, silenceTimerOf(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -41,15 +48,27 @@ func dialHost(ctx context.Context, network, address string) (net.Conn, error) {
 	})
 }
 
-// lookUpHost resolves a name while a timer, which may be nil, and those around it are paused. It does not
-// use the request's context, whose trace would report the connection to a name server.
-func lookUpHost(host string, timer *silenceTimer) ([]net.IPAddr, error) {
+// lookUp resolves a name while a timer, which may be nil, and those around it are paused. It does not use
+// the request's context, whose trace would report the connection to a name server.
+//
+// For a minute after a timeout, lookups get no extra time. If no name server responds, the waits for each
+// node and each attempt would add up.
+func (d *hostDialer) lookUp(host string, timer *silenceTimer) ([]net.IPAddr, error) {
+	if at := d.timedOutAt.Load(); at != nil && time.Since(*at) < time.Minute {
+		ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
+		defer cancel()
+		return d.resolve(ctx, host)
+	}
+
 	for t := timer; t != nil; t = t.outer {
 		t.pause()
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
-	ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+	ips, err := d.resolve(ctx, host)
+	if os.IsTimeout(err) {
+		d.timedOutAt.Store(new(time.Now()))
+	}
 	for t := timer; t != nil; t = t.outer {
 		t.resume(err)
 	}
@@ -101,12 +120,11 @@ type silenceTimer struct {
 	outer *silenceTimer // of an enclosing context; may be nil
 	limit time.Duration
 
-	mu             sync.Mutex // guards the fields below
-	timer          *time.Timer
-	end            time.Time
-	pausedAt       time.Time // zero unless it is paused
-	lookupTimedOut bool      // later lookups count, so that the names of many nodes do not add up
-	isStopped      bool
+	mu        sync.Mutex // guards the fields below
+	timer     *time.Timer
+	end       time.Time
+	pausedAt  time.Time // zero unless it is paused
+	isStopped bool
 }
 
 type silenceTimerKey struct{}
@@ -122,18 +140,13 @@ func startSilenceTimer(ctx context.Context, limit time.Duration, cause error) (c
 	ctx, cancel := context.WithCancelCause(ctx)
 	t := &silenceTimer{outer: silenceTimerOf(ctx), limit: limit, end: time.Now().Add(limit)}
 	t.timer = time.AfterFunc(limit, func() { cancel(cause) })
-	if t.outer != nil {
-		t.outer.mu.Lock()
-		t.lookupTimedOut = t.outer.lookupTimedOut
-		t.outer.mu.Unlock()
-	}
 	return context.WithValue(ctx, silenceTimerKey{}, t), t
 }
 
 func (t *silenceTimer) pause() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.lookupTimedOut && t.timer.Stop() {
+	if t.timer.Stop() {
 		t.pausedAt = time.Now()
 	}
 }
@@ -146,8 +159,7 @@ func (t *silenceTimer) resume(lookupErr error) {
 	}
 	left := t.end.Sub(t.pausedAt)
 	if os.IsTimeout(lookupErr) { // it counts, but leaves some time for the other nodes
-		t.lookupTimedOut = true
-		left = max(time.Until(t.end), left/2)
+		left = max(time.Until(t.end), left/4)
 	}
 	t.resetLocked(left)
 }
@@ -228,16 +240,16 @@ func (c *apiClient) withResponseTimeout(ctx context.Context, base string, r apiR
 	if r.patience > 0 {
 		return withPatience(ctx, r.patience)
 	}
-	// Connecting has its own limits, and the node limits an upload.
-	ctx, timer := startSilenceTimer(ctx, maxJobTime, responseTimeoutError{})
+	// The wait begins once the request is sent. Connecting has its own limits, and so has an upload.
+	ctx, timer := startSilenceTimer(ctx, time.Hour, responseTimeoutError{})
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteRequest: func(httptrace.WroteRequestInfo) { timer.reset(failoverTimeout) },
 	})
-	if r.job == "" {
+	if r.job == nil {
 		return ctx, timer.stop
 	}
 
-	pingCtx, stopPings := context.WithTimeout(context.Background(), maxJobTime) // without the traces of ctx
+	pingCtx, stopPings := context.WithTimeout(context.Background(), r.job.limit) // without the traces of ctx
 	go c.forNode(base).pingDuringJob(pingCtx, r.job, timer)
 	return ctx, func() {
 		stopPings()
@@ -245,8 +257,20 @@ func (c *apiClient) withResponseTimeout(ctx context.Context, base string, r apiR
 	}
 }
 
+// A slowJob is a request whose work grows with the node's data. The client waits for as long as the node
+// responds to pings, up to a limit: behind a load balancer, another node may respond in place of a hung one.
+type slowJob struct {
+	activity string
+	limit    time.Duration
+}
+
+var (
+	backupJob = &slowJob{"copying its data", time.Hour}
+	auditJob  = &slowJob{"searching its audit log", maxLongPoll} // as long as listEvents allows
+)
+
 // pingDuringJob restarts a timer whenever the client's only node responds to a ping, until ctx ends.
-func (c *apiClient) pingDuringJob(ctx context.Context, job string, timer *silenceTimer) {
+func (c *apiClient) pingDuringJob(ctx context.Context, job *slowJob, timer *silenceTimer) {
 	showsNotice := isTerminal(os.Stderr)
 	for sleepContext(ctx, jobPingInterval) {
 		if _, err := c.do(ctx, newPing(failoverTimeout)); err != nil {
@@ -254,7 +278,7 @@ func (c *apiClient) pingDuringJob(ctx context.Context, job string, timer *silenc
 		}
 		timer.reset(failoverTimeout)
 		if showsNotice {
-			warnf("%s is %s; waiting for up to an hour", stripScheme(c.urls[0]), job)
+			warnf("%s is %s; waiting for up to %.0f minutes", stripScheme(c.urls[0]), job.activity, job.limit.Minutes())
 			showsNotice = false
 		}
 	}

@@ -78,14 +78,18 @@ func TestSlowJob(t *testing.T) {
 		},
 	}
 	for name, job := range jobs {
+		limit := 5 * time.Minute
+		if name == "backup" {
+			limit = time.Hour
+		}
 		for _, tt := range []struct {
 			takes, hangsAfter, wantWithin time.Duration
 			wantNode                      string
 		}{
-			{59 * time.Minute, never, 59 * time.Minute, "http://a"},
+			{limit, never, limit, "http://a"},
 			{never, time.Second, failoverTimeout, "http://b"},
 			{never, time.Minute, time.Minute + failoverTimeout, "http://b"},
-			{never, never, time.Hour + failoverTimeout, "http://b"},
+			{never, never, limit + failoverTimeout, "http://b"},
 		} {
 			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
@@ -203,23 +207,28 @@ func TestSlowLargeResponse(t *testing.T) {
 	})
 }
 
-// TestLookupsDoNotAddUp checks that a start waits about as long for the names of five nodes, if no name
-// server responds, as for silent nodes.
+// TestLookupsDoNotAddUp checks that only one lookup in a minute gets extra time if no name server
+// responds, and that a start is hardly delayed by it.
 func TestLookupsDoNotAddUp(t *testing.T) {
-	t.Parallel()
+	useOwnHome(t)
 	synctest.Test(t, func(t *testing.T) {
-		start := time.Now()
-		ctx, cancel := withSilenceTimeout(t.Context(), failoverTimeout)
-		defer cancel()
-		timer := silenceTimerOf(ctx)
-		for range 5 {
-			timer.pause()
-			sleepContext(ctx, lookupTimeout)
-			timer.resume(&net.DNSError{IsTimeout: true})
+		dialer := &hostDialer{resolve: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
+			<-ctx.Done()
+			return nil, &net.DNSError{IsTimeout: true}
+		}}
+		c := &apiClient{urls: []string{"http://a", "http://b", "http://c"}, http: &http.Client{Transport: &http.Transport{DialContext: dialer.dial}}}
+		c.identity.cas = []string{}
+		check := func(name string, want time.Duration, command func()) {
+			start := time.Now()
+			command()
+			if took := time.Since(start); took.Truncate(time.Second) != want {
+				t.Errorf("%s: waited for %v, want %v", name, took, want)
+			}
+			time.Sleep(time.Minute)
 		}
-		if took := time.Since(start); took < failoverTimeout || took > failoverTimeout+time.Second {
-			t.Errorf("waited for %v", took)
-		}
+		check("run", failoverTimeout, func() { c.initialLayers(t.Context(), references{{ns: "web"}}, false) })
+		check("status", lookupTimeout+5*dialTimeout, func() { c.getCluster(t.Context()) })
+		check("run on a terminal", 2*time.Second, func() { c.checkOnline(t.Context()) })
 	})
 }
 
@@ -330,4 +339,11 @@ func TestSlowBackupNotice(t *testing.T) {
 		return ""
 	}
 	newShell(t, adminKey, &node{url: url}).wantInTerminal(0, "waiting", watch, "backup", "file")
+}
+
+// TestBackupProxyTimeout checks that a proxy's timeout is not blamed on the quorum.
+func TestBackupProxyTimeout(t *testing.T) {
+	t.Parallel()
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusGatewayTimeout) })
+	newShell(t, adminKey, &node{url: url}).mustFail(1, "proxy_read_timeout", "backup", "file")
 }

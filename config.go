@@ -474,9 +474,6 @@ func (c *config) connectionLimit() int {
 // maxLongPoll is the upper bound of Limits.MaxWait.
 const maxLongPoll = 5 * time.Minute
 
-// maxJobTime limits a request whose work grows with the store: a backup, or a scan of the audit log.
-const maxJobTime = time.Hour
-
 // longPollLimit returns Limits.MaxWait as a duration, or 0 if it is invalid.
 func (c *config) longPollLimit() time.Duration {
 	d, _ := time.ParseDuration(c.Limits.MaxWait)

@@ -91,7 +91,11 @@ func (n *raftNode) compactLoop() error {
 			if time.Now().Before(retryAt[i]) {
 				continue
 			}
-			if err := step.run(); err != nil && n.ctx.Err() == nil {
+			err := step.run()
+			if n.ctx.Err() != nil { // which abandons a snapshot
+				return nil
+			}
+			if err != nil {
 				n.log.Warn("cannot reclaim disk space", "error", err)
 				retryAt[i] = time.Now().Add(step.retryDelay)
 			}

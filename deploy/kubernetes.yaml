@@ -112,5 +112,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # Holds a state.db of 350 MB, or about 200,000 changes. Allow six times its size.
+          # Six times state.db: enough for 350 MB, or about 170,000 changes of 2 KB.
           requests: {storage: 2Gi}
