@@ -302,3 +302,16 @@ func TestLogAfterRetention(t *testing.T) {
 		}
 	}
 }
+
+// TestFollowKeyFromOutage checks that -f waits for the server before it looks up the spelling of its key.
+func TestFollowKeyFromOutage(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	n.put(t, "web", "db/host", "a")
+	n.stop()
+	s := newShell(t, adminKey, n)
+	s.startForwarder("web", "db:host", "-since", "0", "--", "tee", "received")
+	s.waitForText("stderr", "retrying")
+	n.start()
+	s.waitForText("received", "db/host")
+}

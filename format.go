@@ -471,7 +471,8 @@ func deleteEmptyParents(changes []change, stored func(key string) typedValue) (_
 // below it. It returns "" if there are none.
 func sectionAdvice(name string, keys iter.Seq[string]) string {
 	sorted, id := slices.Sorted(keys), settingID(name)
-	if i := slices.IndexFunc(sorted, func(key string) bool { return key != name && settingID(key) == id }); i >= 0 {
+	isOtherSpelling := func(key string) bool { return key != name && (settingID(key) == id || isDotnetTwin(key, name)) }
+	if i := slices.IndexFunc(sorted, isOtherSpelling); i >= 0 {
 		return "the key is spelled " + truncate(sorted[i], 100)
 	}
 	prefix := strings.TrimSuffix(id, "/") + "/"

@@ -24,6 +24,9 @@ func hasDotnetLevels(key string) bool { return strings.Contains(key, "__") }
 // dotnetID is settingID for a key that may be spelled like a variable of .NET, in any letter case.
 func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
 
+// nestedName returns the variable name that all spellings of a nested setting have in common.
+func nestedName(key string) string { return envName(dotnetID(key)) }
+
 // isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
 func isDotnetTwin(a, b string) bool {
 	usesLevels := hasDotnetLevels(a) || hasDotnetLevels(b)

@@ -180,6 +180,13 @@ func (f parsedFile) resolveNames(stored map[string]typedValue, prune bool) (keys
 	return keys, notes, err
 }
 
+// lookUpKey returns the key that "confman set" would write for a name. The error is a problem.
+func lookUpKey(stored map[string]typedValue, name string) (string, error) {
+	f := parsedFile{format: formatEnv, verbatim: true, values: map[string]typedValue{name: {}}}
+	keys, _, err := f.resolveNames(stored, false)
+	return keys[name], err
+}
+
 // resolve returns a copy of the file that is indexed by key and fully typed. A key keeps its type
 // if the file gives none. prune is as for planImport.
 func (f parsedFile) resolve(stored map[string]typedValue, prune bool) (out parsedFile, err error) {
@@ -267,17 +274,35 @@ func keptType(old typedValue, value string) string {
 	return "string"
 }
 
-// selectKeys returns the keys of the resolved file that names refer to, directly or as variable
-// names.
+// selectKeys returns the keys of the resolved file that names refer to, in any spelling that
+// "confman set" accepts for a secret.
 func (f parsedFile) selectKeys(names []string) (selected []string, err error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
 	keys := newKeySet(maps.Keys(f.values))
+	id := (&merger{isDotnet: f.ignoreCase}).id
+	bySetting := groupKeys(f.values, id)
+	byDotnetID := groupKeys(f.values, dotnetID)
 	for _, name := range names {
 		key, err := keys.resolve(cmp.Or(f.keys[name], name))
 		if err != nil {
 			return nil, errBadRequest.quotef("%v", err)
 		}
 		if !keys.exists[key] {
-			for parent := range keyAncestors(strings.ReplaceAll(name, "[", "/")) {
+			found := bySetting[id(name)]
+			if found == nil && hasDotnetLevels(name) {
+				found = byDotnetID[dotnetID(name)]
+			}
+			if len(found) > 1 {
+				return nil, errBadRequest.quotef("%s", asProblem(ambiguousKeyError(name, found)).detail)
+			}
+			if len(found) == 1 {
+				key = found[0]
+			}
+		}
+		if !keys.exists[key] {
+			for parent := range keyAncestors(strings.NewReplacer("[", "/", ":", "/").Replace(name)) {
 				if f.values[parent].Type == "json" {
 					return nil, errBadRequest.quotef("cannot encrypt %s: %s is stored as one value; select %[2]s instead",
 						truncate(name, 100), truncate(parent, 100))

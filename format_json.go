@@ -17,6 +17,7 @@ import (
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
 // replaceInvalidUTF8 makes json.Marshal write U+FFFD for invalid UTF-8 instead of failing midway.
@@ -26,7 +27,8 @@ var replaceInvalidUTF8 = jsontext.AllowInvalidUTF8(true)
 // decodeStrict decodes JSON, rejecting unknown fields, a null document and excessive nesting. It
 // returns a description of the first error, or "".
 func decodeStrict(b []byte, v any) (msg string) {
-	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true)); err != nil {
+	onlyCase := jsonv1.MatchCaseSensitiveDelimiter(true) // otherwise "case:ignore" also ignores - and _
+	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), onlyCase); err != nil {
 		return describeJSONError(err, b)
 	}
 	if jsontext.Value(b).Kind() == 'n' { // Unmarshal treats null as the zero value

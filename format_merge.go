@@ -24,6 +24,9 @@ var settingSeparators = strings.NewReplacer(".", "/", ":", "/")
 // as one property, and .NET a/b and a:b.
 func settingID(key string) string { return settingSeparators.Replace(key) }
 
+// hasLevels reports whether a key has a separator, and so has other spellings.
+func hasLevels(key string) bool { return strings.Contains(dotnetID(key), "/") }
+
 // isDotnetFile reports whether .NET reads a file, and so ignores the letter case of its keys.
 func isDotnetFile(path string) bool {
 	matches, _ := filepath.Match("appsettings*.json", strings.ToLower(filepath.Base(path)))

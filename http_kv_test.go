@@ -314,3 +314,21 @@ func TestEntriesByVariable(t *testing.T) {
 		return nil
 	})
 }
+
+// TestFieldNamesInAnyCase sends the bodies that .NET's default serializer writes.
+func TestFieldNamesInAnyCase(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for _, tt := range []struct{ method, path, body, want string }{
+		{"PUT", "config/any-case/k", `{"Value":"1","TYPE":"number"}`, `"value":"1","type":"number"`},
+		{"PUT", "config/any-case/k", `{"Value":{"a":1,"A":2},"Type":null}`, `{\"a\":1,\"A\":2}`},
+		{"PUT", "config/any-case/k", `{"Value":"1","value":"2"}`, `"status":400`},
+		{"PUT", "namespaces/any-case", `{"Description":"d","Owner":"o"}`, `"description":"d","owner":"o"`},
+		{"PUT", "namespaces/any-case", `{"owner":"a","OWNER":"b"}`, `"status":400`},
+		{"PATCH", "config/any-case", `{"Value":"1","value":"2"}`, `"changed":2`},
+	} {
+		if resp := n.request(t, tt.method, "/api/v1/"+tt.path, tt.body); !strings.Contains(string(resp.body), tt.want) {
+			t.Errorf("%s %s: got %v, want %s", tt.path, tt.body, resp, tt.want)
+		}
+	}
+}

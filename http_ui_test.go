@@ -256,7 +256,7 @@ func TestConsoleEditors(t *testing.T) {
 	b := openBrowser(t)
 	n := consoleCluster(t).leader()
 	ns := "console-ruled"
-	n.patch(t, ns, `{"db/pool":20,"DEBUG":"false","LEVEL":"info","NAME":"abc","BIG":1,"JSON":{"a":1}}`)
+	n.patch(t, ns, `{"db/pool":20,"Db__Pool":20,"DEBUG":"false","LEVEL":"info","NAME":"abc","BIG":1,"JSON":{"a":1}}`)
 	n.request(t, "PUT", keyPath(ns, "FILE")+"?raw&type=yaml", "a: 1\n")
 	n.patch(t, "console.rules", `{"RULES_FOR":"console-ruled","DB_POOL":"1..100","DEBUG":"true|false","LEVEL":"debug|info|warn","NAME":"[a-z]+"}`)
 	p := b.openSignedIn(n, adminKey, "")
@@ -266,6 +266,9 @@ func TestConsoleEditors(t *testing.T) {
 		p.visit("#/" + ns + "/" + key)
 		p.waitFor(control("Value") + `.matches(` + jsString(selector) + `)`)
 	}
+
+	p.visit("#/" + ns + "/Db__Pool")
+	p.waitText("1..100", "#panel")
 
 	// A value that breaks a rule stays in the editor.
 	open("NAME", "textarea")

@@ -381,7 +381,7 @@ func (c *request) skippedRules(ns, key string, rules []*ruleSet) (found []findin
 		if !c.caller.can(proposer, ns) && !c.caller.can(reader, set.ns) {
 			continue
 		}
-		for _, rule := range set.byName[envName(key)] {
+		for _, rule := range set.rulesFor(key) {
 			text := fmt.Sprintf(`as a secret, it skips the validation rule "%s" in %s`, truncate(rule, 200), set.ns)
 			found = append(found, finding{codeRuleSkipped, text})
 		}

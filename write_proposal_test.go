@@ -460,6 +460,7 @@ func TestProposedSecrets(t *testing.T) {
 	n.patch(t, "rules", `{"RULES_FOR":"web","db/pool":"1..100"}`)
 	pool := proposeWith("9000", "set web -secret DB_POOL")
 	n.wantFindings(t, pool, "DB_POOL: rule-skipped")
+	n.wantFindings(t, proposeWith("9000", "set web -secret Db__Pool"), "Db__Pool: rule-skipped")
 	bo.wantExit(1, "", "approve "+pool, "1..100")
 	resp := mustDo(t, "GET", n.url+proposalPath(pool), n.addKey(t, "web", "reader", "web"), "")
 	if resp.status != http.StatusOK || strings.Contains(string(resp.body), "1..100") {

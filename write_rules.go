@@ -271,7 +271,7 @@ func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.
 		// Matching can be slow, so do it outside the transaction.
 		entries, err := inView(s.store, func(v *view) (entries []*entry) {
 			for r := range v.entries(ns, "", "") {
-				if set.byName[envName(r.name())] != nil {
+				if set.rulesFor(r.name()) != nil {
 					entries = append(entries, r.entry())
 				}
 			}
@@ -433,7 +433,7 @@ type ruleSet struct {
 	ns      string
 	targets patterns            // the namespaces in RULES_FOR
 	count   int                 // number of rules
-	byName  map[string][]string // source text of the rules, by the key's variable name
+	byName  map[string][]string // source text of the rules, by each of the key's ruleNames
 }
 
 // add records one key of the rule namespace.
@@ -442,9 +442,25 @@ func (set *ruleSet) add(key, value string) {
 		set.targets = strings.Fields(value)
 	}
 	if isRule(key) {
-		set.byName[envName(key)] = append(set.byName[envName(key)], value)
+		for _, name := range ruleNames(key) {
+			set.byName[name] = append(set.byName[name], value)
+		}
 		set.count++
 	}
+}
+
+// ruleNames returns the names by which a key and a rule match, one for each way in which layers merge:
+// Shop/Pool is overridden by SHOP_POOL in variables, and by Shop__Pool in nested output.
+// console/rules.js has the same function.
+func ruleNames(key string) []string { return slices.Compact([]string{envName(key), nestedName(key)}) }
+
+// rulesFor returns the source text of the rules that apply to a key.
+func (set *ruleSet) rulesFor(key string) []string {
+	names := ruleNames(key)
+	if len(names) == 1 {
+		return set.byName[names[0]]
+	}
+	return uniqueStrings(set.byName[names[0]], set.byName[names[1]])
 }
 
 // covers reports whether the rules apply to ns. They never apply to their own namespace.
@@ -460,7 +476,7 @@ func (set *ruleSet) violatedRule(key, value string, compile func(text string) *r
 	if isEncrypted(value) {
 		return "", false
 	}
-	for _, text := range set.byName[envName(key)] {
+	for _, text := range set.rulesFor(key) {
 		if r := compile(text); len(value) <= r.maxCheckedBytes() && !r.allows(value) {
 			return text, true
 		}
@@ -473,7 +489,7 @@ func (set *ruleSet) uncheckedNote(key, value string, compile func(text string) *
 	if isEncrypted(value) || len(value) <= maxRuleBytes {
 		return ""
 	}
-	for _, text := range set.byName[envName(key)] {
+	for _, text := range set.rulesFor(key) {
 		if limit := compile(text).maxCheckedBytes(); len(value) > limit {
 			return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, "+
 				"over the limit of %d for that regular expression", truncate(key, 100), set.ns, len(value), limit)

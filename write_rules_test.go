@@ -424,3 +424,63 @@ func TestRulesExemption(t *testing.T) {
 		}
 	}
 }
+
+// TestRulesCoverEverySpelling checks that no output gives a setting a value that its rule refuses,
+// however the rule and a later layer spell the key.
+func TestRulesCoverEverySpelling(t *testing.T) {
+	t.Parallel()
+	rng := seededRand(t)
+	spell := func(levels []string, separators ...string) (key string) {
+		for i, level := range levels {
+			if i > 0 {
+				key += separators[rng.IntN(len(separators))]
+			}
+			key += []string{level, level, strings.ToLower(level), strings.ToUpper(level)}[rng.IntN(4)]
+		}
+		return key
+	}
+	deliveries := []delivery{{}, {dotnet: true}}
+	for _, path := range []string{"appsettings.json", "a.yml", "a.toml", "a.properties", "a.env"} {
+		var d delivery
+		d.addFile(path)
+		deliveries = append(deliveries, d)
+	}
+
+	var cache ruleCache
+	overrides := 0
+	for range rounds(300, 20_000) {
+		var levels []string
+		for range 1 + rng.IntN(3) {
+			levels = append(levels, []string{"Shop", "Pool", "Max_Size", "idle-time", "V2", "Größe"}[rng.IntN(6)])
+		}
+		base := spell(levels, "/", ".", ":", "__")
+		rule := spell(levels, "/", ".", ":", "__", "_")
+		later := spell(levels, "/", ".", ":", "__", "_", "-", "___", "")
+		set := newRuleSet("rules", typedValues(rulesKey+" = *", rule+" = good"))
+		_, isRefused := set.violatedRule(later, "bad", cache.compile)
+
+		for _, d := range deliveries {
+			c := apiClient{delivery: d}
+			var ls layers
+			for _, setting := range []string{base + " = good", later + " = bad"} {
+				ls = append(ls, c.prepareLayer(reference{ns: "web"}, layer{Entries: typedValues(setting)}).decrypt())
+			}
+			files, err := ls.render()
+			if err != nil {
+				continue
+			}
+			// The application may ignore letter case, so either of two such spellings can win.
+			output := fmt.Sprintf("%s %s", ls.commandEnv(), files)
+			if strings.Contains(output, "good") && ls.commandEnv()[envName(base)] != "bad" && dotnetID(base) != dotnetID(later) {
+				continue
+			}
+			overrides++
+			if !isRefused {
+				t.Fatalf("%s overrides %s despite a rule for %s: %s", later, base, rule, output)
+			}
+		}
+	}
+	if overrides == 0 {
+		t.Error("no key overrode another")
+	}
+}

@@ -19,6 +19,9 @@ function parseRule(text) {
   return {choices: [...new Set(choices.map(choice => choice.replace(/\\(.)/g, '$1')))]}
 }
 
+/** Returns the names by which a key and a rule match. */
+const ruleNames = key => [variableName(key), variableName(key.replaceAll('__', '/'))]
+
 /**
  * Returns the rules for a key, from the rule namespaces that the user can read.
  * @returns {Promise<Rule[]>}
@@ -30,7 +33,8 @@ export async function loadRules(ns, key, signal) {
   const lists = await Promise.all(
     sources.map(({path}) => getAll(configPath(path), {}, {signal, quiet: true}).catch(ifMissing([]))))
   return lists.flat()
-    .filter(rule => variableName(rule.key) === variableName(key) && ![rulesKey, recipientsKey].includes(rule.key))
+    .filter(rule => ![rulesKey, recipientsKey].includes(rule.key))
+    .filter(rule => ruleNames(rule.key).some(name => ruleNames(key).includes(name)))
     .map(({namespace, value}) => ({text: value, source: namespace, ...parseRule(value)}))
 }
 
