@@ -75,6 +75,8 @@ func stageFile(name string, opts fileOptions, write func(*os.File) error) (*stag
 		if old, err = checkReplaceable(f.path, opts.mode); err != nil {
 			return nil, f.wrap(err)
 		}
+	} else if isWindows { // no mode makes a file private there, so keep the ACL that the user has set
+		old, _ = os.Stat(name)
 	}
 	removeAbandoned(f.path)
 	out, err := f.create(opts.ext)
@@ -231,9 +233,10 @@ func writeOutput(name string, write func(*os.File) error) error {
 	if err != nil || !isStream(name, info) {
 		return replaceFile(name, write)
 	}
-	// Reopening would lose the offset in a file, and fail for a socket.
+	// Reopening would lose the offset in a file, and fail for a socket. On Windows, all devices and
+	// pipes compare as the same file.
 	for _, f := range []*os.File{os.Stdout, os.Stderr} {
-		if open, err := f.Stat(); err == nil && os.SameFile(info, open) {
+		if open, err := f.Stat(); err == nil && !isWindows && os.SameFile(info, open) {
 			return write(f)
 		}
 	}

@@ -73,8 +73,40 @@ func hasHardLinks(fs.FileInfo) bool { return false }
 
 func ownedByOtherUser(string) bool { return false }
 
-// copyPermissions does nothing, because a new file inherits its directory's ACL.
-func copyPermissions(*os.File, string, fs.FileInfo) error { return nil }
+// copyPermissions gives f the ACL of the file at path, in place of the one that it has inherited.
+func copyPermissions(f *os.File, path string, _ fs.FileInfo) error {
+	const parts = windows.DACL_SECURITY_INFORMATION
+	want, err := windows.GetNamedSecurityInfo(path, windows.SE_FILE_OBJECT, parts)
+	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, windows.ERROR_INVALID_FUNCTION) {
+		return nil // the file system has no ACLs
+	}
+	if err != nil || want == nil {
+		return err
+	}
+	have, _ := windows.GetNamedSecurityInfo(f.Name(), windows.SE_FILE_OBJECT, parts)
+	if have != nil && have.String() == want.String() { // a network share may refuse any change
+		return nil
+	}
+
+	control, _, err := want.Control()
+	if err == nil && control&windows.SE_DACL_AUTO_INHERITED != 0 { // the kernel keeps that flag only on request
+		err = want.SetControl(windows.SE_DACL_AUTO_INHERIT_REQ, windows.SE_DACL_AUTO_INHERIT_REQ)
+	}
+	if err != nil {
+		return err
+	}
+	name, err := windows.UTF16PtrFromString(f.Name())
+	if err != nil {
+		return err
+	}
+	const sharing = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE
+	handle, err := windows.CreateFile(name, windows.READ_CONTROL|windows.WRITE_DAC, sharing, nil, windows.OPEN_EXISTING, 0, 0)
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(handle)
+	return windows.SetKernelObjectSecurity(handle, parts, want) // SetSecurityInfo would add the directory's entries
+}
 
 func shareWithGroup(*os.File) error { return nil }
 

@@ -24,6 +24,7 @@ type child struct {
 	exitedAt    time.Time     // set before that
 	sharesGroup bool          // it is in the supervisor's process group
 	suSessions  []int         // on Linux, those that su or runuser has started for it; see descendants
+	jobObject   jobObject     // on Windows, holds it and its descendants
 }
 
 // newCommand returns a command that inherits the standard streams and the environment, plus env.
@@ -112,7 +113,7 @@ func startChild(cmd *exec.Cmd, stopSignal syscall.Signal) (*child, error) {
 	needsOwnGroup := stopSignal == syscall.SIGQUIT || isResize(stopSignal)
 	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal() && !needsOwnGroup}
 	setProcAttr(cmd, !c.sharesGroup)
-	if err := cmd.Start(); err != nil {
+	if err := c.start(); err != nil {
 		return nil, err
 	}
 	go func() {

@@ -194,3 +194,10 @@ func isAppendMode(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_APPEND != 0
 }
+
+// A jobObject exists only on Windows.
+type jobObject struct{}
+
+func (jobObject) release() {}
+
+func (c *child) start() error { return c.cmd.Start() }

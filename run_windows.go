@@ -9,8 +9,10 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"runtime"
 	"strconv"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/windows"
 )
@@ -91,10 +93,71 @@ func init() {
 	os.Exit(cmd.ProcessState.ExitCode())
 }
 
+// A jobObject kills its processes when it is closed. Only the end of the supervisor closes it, even if that
+// is forced. It is 0 if Windows has refused it.
+type jobObject windows.Handle
+
+// newJobObject returns a job object that holds a process and its future descendants.
+func newJobObject(process windows.Handle) jobObject {
+	handle, err := windows.CreateJobObject(nil, nil)
+	if err != nil {
+		return 0
+	}
+	err = jobObject(handle).setLimits(windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE)
+	if err == nil {
+		err = windows.AssignProcessToJobObject(handle, process)
+	}
+	if err != nil {
+		windows.CloseHandle(handle)
+		return 0
+	}
+	return jobObject(handle)
+}
+
+// setLimits always lets a process break away, because starting one that asks to would otherwise fail.
+func (j jobObject) setLimits(flags uint32) error {
+	limits := new(windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION)
+	limits.BasicLimitInformation.LimitFlags = flags | windows.JOB_OBJECT_LIMIT_BREAKAWAY_OK
+	var pinner runtime.Pinner // the call takes the address as an integer
+	pinner.Pin(limits)
+	defer pinner.Unpin()
+	_, err := windows.SetInformationJobObject(windows.Handle(j), windows.JobObjectExtendedLimitInformation,
+		uintptr(unsafe.Pointer(limits)), uint32(unsafe.Sizeof(*limits)))
+	return err
+}
+
+// release lets the processes outlive the supervisor.
+func (j jobObject) release() {
+	if j != 0 {
+		j.setLimits(0)
+	}
+}
+
+// ntResumeProcess takes the place of ResumeThread, for which package exec keeps no handle.
+var ntResumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
+
+// start starts the child in a job object. It is suspended until then, so that no descendant escapes.
+func (c *child) start() error {
+	if c.cmd.SysProcAttr == nil || ntResumeProcess.Find() != nil {
+		return c.cmd.Start()
+	}
+	c.cmd.SysProcAttr.CreationFlags |= windows.CREATE_SUSPENDED
+	if err := c.cmd.Start(); err != nil {
+		return err
+	}
+	return c.cmd.Process.WithHandle(func(process uintptr) {
+		c.jobObject = newJobObject(windows.Handle(process))
+		ntResumeProcess.Call(process)
+	})
+}
+
 // signal sends Ctrl-Break to the child. For SIGKILL, or without a console, it kills the child's
 // whole process tree.
 func (c *child) signal(sig syscall.Signal) {
 	if sig != syscall.SIGKILL && windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(c.pid())) == nil {
+		return
+	}
+	if c.jobObject != 0 && windows.TerminateJobObject(windows.Handle(c.jobObject), 1) == nil {
 		return
 	}
 	if exec.Command("taskkill", "/T", "/F", "/PID", strconv.Itoa(c.pid())).Run() != nil {
