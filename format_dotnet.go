@@ -25,7 +25,8 @@ func hasDotnetLevels(key string) bool { return strings.Contains(key, "__") }
 func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
 
 // nestedName returns the variable name that all spellings of a nested setting have in common.
-func nestedName(key string) string { return envName(dotnetID(key)) }
+// The separator before an index is optional; see listIndex.
+func nestedName(key string) string { return envName(strings.ReplaceAll(dotnetID(key), "/[", "[")) }
 
 // isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
 func isDotnetTwin(a, b string) bool {

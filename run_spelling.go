@@ -24,6 +24,12 @@ func (ls layers) spellingNotes(printed map[string]string) (notes []string) {
 		ls[i] = l.keepEncrypted()
 	}
 	variables, _ := ls.mergeVariables()
+	isPrinted := func(key string) bool {
+		_, asSpelled := printed[key]
+		_, asVariable := printed[envName(key)]
+		return asSpelled || asVariable
+	}
+	isNoted := map[string]bool{}
 	for _, isDotnet := range []bool{true, false} {
 		nested, err := ls.merge(isDotnet, func(key string) bool { return isRespelled[key] })
 		if err != nil { // there is no such output to disagree with
@@ -32,24 +38,37 @@ func (ls layers) spellingNotes(printed map[string]string) (notes []string) {
 		for _, key := range nested.earliestSpellings() {
 			inNested := nested.values[key]
 			inVariable, exists := variables.values[envName(key)]
-			if !exists || inNested.layer == inVariable.layer || inNested.text() == inVariable.text() {
+			if isNoted[key] || !exists || inNested.text() == inVariable.text() {
 				continue
 			}
-			override, works, fails := inNested, "nested output", "variables"
-			if inVariable.layer > inNested.layer {
-				override, works, fails = inVariable, "variables", "nested output"
-			}
-			isPrinted := slices.ContainsFunc([]string{key, envName(key), override.key, envName(override.key)}, func(name string) bool {
-				_, ok := printed[name]
-				return ok
-			})
-			if isPrinted {
-				notes = append(notes, fmt.Sprintf("%s: %s overrides %s in %s, but not in %s; spell it %[3]s for both",
-					ls[override.layer].ns, override.key, key, works, fails))
+			if isPrinted(key) || isPrinted(inNested.key) {
+				isNoted[key] = true
+				notes = append(notes, ls.overrideNotes(key, inNested, inVariable, isDotnet)...)
 			}
 		}
 	}
-	return limitMessages(uniqueStrings(notes))
+	return limitMessages(notes)
+}
+
+// overrideNotes explains why the two merges give a key different values, and how to make them agree.
+func (ls layers) overrideNotes(key string, inNested, inVariable layerValue, isDotnet bool) []string {
+	override, where := inNested, "in nested output, but not in variables"
+	if inVariable.layer > inNested.layer {
+		override, where = inVariable, "in variables, but not in nested output"
+		if !isDotnet { // which ignores letter case
+			where += " other than .NET's"
+		}
+	}
+	base := ls[inNested.order[0]]
+	if _, isExact := base.Entries[override.key]; isExact { // as with http_proxy beside HTTP_PROXY
+		return nil
+	}
+
+	advice := "delete it, and set " + key
+	if !hasLevels(key) && hasLevels(override.key) { // the name of a variable is not nested
+		advice = fmt.Sprintf("in %s, delete %s, and set %s", base.ns, key, override.key)
+	}
+	return []string{fmt.Sprintf("%s: %s overrides %s %s; %s", ls[override.layer].ns, override.key, key, where, advice)}
 }
 
 // respelledKeys returns the keys whose setting the layers spell in several ways.

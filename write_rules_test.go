@@ -456,6 +456,11 @@ func TestRulesCoverEverySpelling(t *testing.T) {
 		base := spell(levels, "/", ".", ":", "__")
 		rule := spell(levels, "/", ".", ":", "__", "_")
 		later := spell(levels, "/", ".", ":", "__", "_", "-", "___", "")
+		if rng.IntN(4) == 0 {
+			for _, key := range []*string{&base, &rule, &later} {
+				*key += spell([]string{"", "[0]"}, "", "/", ".", ":")
+			}
+		}
 		set := newRuleSet("rules", typedValues(rulesKey+" = *", rule+" = good"))
 		_, isRefused := set.violatedRule(later, "bad", cache.compile)
 

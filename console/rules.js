@@ -20,7 +20,7 @@ function parseRule(text) {
 }
 
 /** Returns the names by which a key and a rule match. */
-const ruleNames = key => [variableName(key), variableName(key.replaceAll('__', '/'))]
+const ruleNames = key => [variableName(key), variableName(key.replaceAll('__', '/').replace(/[/.:]\[/g, '['))]
 
 /**
  * Returns the rules for a key, from the rule namespaces that the user can read.
