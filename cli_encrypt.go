@@ -19,6 +19,8 @@ import (
 type secretSelection struct {
 	enabled bool
 	names   []string // empty means all settings
+
+	isUnavailable bool // -secret cannot select the values, which come from arguments or an editor
 }
 
 func (s secretSelection) has(name string) bool {
@@ -410,7 +412,7 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	revertsToPlaintext := c.revert != nil && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
 	canPrompt := !c.yes && isInteractive()
 	if !canPrompt || revertsToPlaintext { // a secret must never revert to plaintext
-		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, shellQuote(strings.Join(names, ",")))
+		warnf("not encrypting values that look like passwords: %s; %s", list, c.encryptionAdvice(ns, names, selected))
 		return nil, nil
 	}
 
@@ -431,6 +433,18 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	return names, nil
+}
+
+// encryptionAdvice says how to store some settings as secrets instead.
+func (c *cli) encryptionAdvice(ns string, names []string, selected secretSelection) string {
+	if !selected.isUnavailable {
+		return fmt.Sprintf("use -secret=%s to encrypt them", shellQuote(strings.Join(names, ",")))
+	}
+	flags := "-secret"
+	if c.propose {
+		flags = "-propose -secret"
+	}
+	return fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s %s %s"`, ns, flags, shellArgs(names[0]))
 }
 
 // findPasswords returns the settings that a file would store as new plaintext, although they look
