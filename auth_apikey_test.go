@@ -522,3 +522,20 @@ func TestExpiredKeyMetric(t *testing.T) {
 		}
 	}
 }
+
+// TestKeyRemovalAfterTrim checks that "key rm" admits what retention has made unknowable.
+func TestKeyRemovalAfterTrim(t *testing.T) {
+	t.Parallel()
+	n := startTrimmed(t)
+	n.addKey(t, "ana", "admin")
+	newShell(t, adminKey, n).okWithStderr("incomplete", "", "key", "rm", "ana")
+}
+
+// TestJoiningAdvice checks the next steps that a terminal shows beside a public key and a sign-in link.
+func TestJoiningAdvice(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, startCluster(t, 1).nodes[0])
+	s.wantInTerminal(0, "admin", nil, "-keygen", "age")
+	s.wantInTerminal(0, "paste", nil, "key", "add", "ana", "-role", "reader")
+	s.wantInTerminal(0, "paste", nil, "init", "127.0.0.1")
+}

@@ -566,6 +566,31 @@ func TestApproverSeesEveryChangedLine(t *testing.T) {
 	}
 }
 
+// TestApproverSeesChangeInLongLine changes one item of a list that is a single line.
+func TestApproverSeesChangeInLongLine(t *testing.T) {
+	t.Parallel()
+	for _, separator := range []string{",", ", ", " ", ";", `","`, "|", ""} {
+		from := strings.ReplaceAll(strings.TrimSpace(numberedLines(200)), "\n", separator)
+		to := strings.Replace(from, "host-30", "h€st-30", 1)
+		shown := formatForApprover(difference{"A", &entry{Value: from}, &entry{Value: to}})
+		added := found(shown, `(?m)^  \+ \| (.*)`)
+		if len(added) != 1 || !strings.Contains(added[0], "€") || len(shown) > len(from) {
+			t.Errorf("separator %q: got:\n%.500s", separator, shown)
+		}
+	}
+
+	// Splitting drops nothing, so no change can hide.
+	r := seededRand(t)
+	for range 500 {
+		from := strings.Repeat("a, b;;  ü\t|", 20)
+		at := r.IntN(21) * len(from) / 20
+		to := from[:at] + pickOne(r, " ", ",", "\r", "\t", "x", "\u200b") + from[at:]
+		if shown := formatForApprover(difference{"A", &entry{Value: from}, &entry{Value: to}}); !strings.Contains(shown, "\n  + | ") {
+			t.Fatalf("%q: got:\n%s", to, shown)
+		}
+	}
+}
+
 // TestApprovalWarnsOfStalledGroups checks that an approver hears of -now while it can still be
 // used.
 func TestApprovalWarnsOfStalledGroups(t *testing.T) {
