@@ -492,6 +492,8 @@ func checkStatuses(t *testing.T, c *cluster, scopedKey string) {
 		"204 DELETE /api/v1/cluster/nodes/{id}": "the membership tests",
 		"409 DELETE /api/v1/cluster/nodes/{id}": "the membership tests",
 		"409 POST /api/v1/cluster/leader":       "the membership tests",
+		"304 GET /":                             "TestUIRevalidation",
+		"304 GET /console/{file}":               "TestUIRevalidation",
 		"412 PUT /api/v1/keys/{name}":           "TestConditionsWithoutETag",
 		"412 DELETE /api/v1/keys/{name}":        "TestConditionsWithoutETag",
 		"412 PUT /api/v1/cluster/nodes/{id}":    "TestConditionsWithoutETag",
@@ -773,7 +775,7 @@ var extraHeaderRules = []struct {
 	{"X-Content-Type-Options", `nosniff`, `^200 \S+ /api/\S+ text/plain$`, true},
 	{"X-Content-Type-Options", `nosniff`, staticResponses, true},
 	{"Content-Security-Policy", `default-src 'none'; .*connect-src 'self'.*`, staticResponses, true},
-	{"Referrer-Policy", `no-referrer`, `^(200 GET /(console/\S*)?|303 .*) `, true},
+	{"Referrer-Policy", `no-referrer`, `^((200|304) GET /(console/\S*)?|303 .*) `, true},
 	{"Content-Encoding", `gzip`, `^200 GET /swagger/`, false},
 	{"Cache-Control", `no-cache`, staticResponses, true},
 	{"Cache-Control", `no-store`, ``, true},
@@ -784,7 +786,7 @@ var extraHeaderRules = []struct {
 	{"Transfer-Encoding", `chunked`, ``, false},
 }
 
-const staticResponses = `^200 GET /(console/\S*|swagger\S*|openapi.json)? `
+const staticResponses = `^(200|304) GET /(console/\S*|swagger\S*|openapi.json)? `
 
 // The validator checks the status, header names and media type of every response. Bodies and header
 // values cost more, and load tests receive the same response thousands of times. So for each

@@ -1121,3 +1121,19 @@ func TestFrozenTrimmed(t *testing.T) {
 		t.Errorf("the client read revision %d, want 2", got)
 	}
 }
+
+// TestUIRevalidation checks that a browser downloads a file of the web UI only if it differs.
+func TestUIRevalidation(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	other := `W/"h0"`
+	for _, path := range []string{"/", "/console/console.js", "/console/console.css"} {
+		first := mustDo(t, "GET", n.url+path, "", "", "If-None-Match", other)
+		tag := first.header.Get("ETag")
+		second := mustDo(t, "GET", n.url+path, "", "", "If-None-Match", tag)
+		if first.status != http.StatusOK || second.status != http.StatusNotModified {
+			t.Errorf("%s: got %d and then %d, want 200 and 304", path, first.status, second.status)
+		}
+		other = tag
+	}
+}

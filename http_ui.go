@@ -20,6 +20,7 @@ func serveUI(c *request) error {
 		return errNotFound.quotef("the web UI has no file %s", truncate(name, 100))
 	}
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
+	c.tagsByContent = true
 	return c.sendFile(uiCSP, mime.TypeByExtension(path.Ext(name)), b)
 }
 

@@ -54,6 +54,7 @@ func consoleCluster(t *testing.T) *cluster {
 type browser struct {
 	tb       testing.TB
 	commands *os.File
+	quit     func()     // closes the browser, and waits for it to exit
 	mu       sync.Mutex // guards the fields below
 	lastID   int
 	pending  map[int]chan devtoolsMessage
@@ -74,7 +75,12 @@ type devtoolsMessage struct {
 // its own user interface, which would cost a quarter of the CPU time.
 func openBrowser(t testing.TB) *browser {
 	t.Helper()
-	exe := requireTool(t, "chromium-headless-shell")
+	return launchBrowser(t, t.TempDir(), "chromium-headless-shell")
+}
+
+func launchBrowser(t testing.TB, profile, program string, flags ...string) *browser {
+	t.Helper()
+	exe := requireTool(t, program)
 	in, to, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -85,7 +91,8 @@ func openBrowser(t testing.TB) *browser {
 	}
 	cmd := exec.Command(exe, "--no-sandbox", "--disable-gpu", "--no-first-run", "--remote-debugging-pipe",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync", // contact only the nodes
-		"--user-data-dir="+t.TempDir(), "about:blank")
+		"--user-data-dir="+profile, "about:blank")
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.ExtraFiles = []*os.File{in, out} // file descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -93,12 +100,13 @@ func openBrowser(t testing.TB) *browser {
 	in.Close()
 	out.Close()
 	b := &browser{tb: t, commands: to, pending: map[int]chan devtoolsMessage{}, tabs: map[string]*tab{}}
-	t.Cleanup(func() {
+	b.quit = sync.OnceFunc(func() {
 		b.call("", "Browser.close", nil)
 		cmd.Wait() // must exit before its profile directory is removed
 		to.Close()
 		from.Close()
 	})
+	t.Cleanup(b.quit)
 	go b.read(bufio.NewReader(from))
 	return b
 }
@@ -1036,6 +1044,22 @@ func TestConsoleKeyNames(t *testing.T) {
 	p.waitFor(`[...document.querySelectorAll('tbody th .mono')].every(e => e.offsetHeight < 30)`) // one line
 }
 
+// TestConsoleKeyOrder checks that the most powerful API keys come first.
+func TestConsoleKeyOrder(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startConsoleCluster(t, 1)
+	c.putAPIKey("k1", `{"role":"reader"}`)
+	c.putAPIKey("k2", `{"role":"app","namespaces":["shop"]}`)
+	c.putAPIKey("k3", `{"role":"reader","namespaces":["shop"],"approves":["shop"]}`)
+	c.putAPIKey("k4", `{"role":"admin","namespaces":["shop"]}`)
+	c.putAPIKey("k5", `{"role":"admin"}`)
+	p := b.openSignedIn(c.nodes[0], adminKey, "#/-/access")
+	if got, want := p.evalString(`query('tbody').innerText.match(/k\d/g).join()`), "k5,k4,k3,k2,k1"; got != want {
+		t.Fatalf("got %s, want %s", got, want)
+	}
+	p.waitText("k2 app shop", "tbody")
+}
+
 // BenchmarkConsole opens a namespace of 100,000 keys from a blank tab with an empty cache. It reports
 // the time from the start of navigation until the first rows are painted, which should be under
 // 300 ms, and how long a change takes to appear.
@@ -1263,7 +1287,7 @@ func TestConsoleHome(t *testing.T) {
 	p.waitText("app_pre_prod 1 setting billing-api 1 setting billing-worker 1 setting products 1 setting shop dev 1 staging 1 production 1 web qa 1 prod 1", "[aria-label=Services]")
 	p.waitText("6 services in 9 namespaces")
 	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Validation and sharing rules"]`)
-	p.waitFor(`[...document.querySelectorAll('.chip.production')].map(e => e.hash).join() === '#/shop-production,#/web.prod'`)
+	p.waitFor(`new Set([...document.querySelectorAll('.chip')].map(e => getComputedStyle(e).color)).size === 1`)
 
 	n.put(t, "web-prod", "a", "1")
 	p.waitText("web qa 1 web-prod 1 web.prod 1")

@@ -390,6 +390,26 @@ func TestConsoleApprovalDialog(t *testing.T) {
 	p.waitInView("#dialog .dialog-body > .callout.warning")
 }
 
+// TestConsoleApprovalSummary checks that a long value cannot push a restored secret off a phone.
+func TestConsoleApprovalSummary(t *testing.T) {
+	t.Parallel()
+	const ns = guardedNamespace
+	s := newApprovalScene(t)
+	s.n.put(t, ns, "ALLOWED", strings.Repeat("a.example.com,", 60))
+	s.n.patch(t, ns+"?seal", `{"STRIPE_KEY":"first"}`)
+	first := s.n.get(t, ns, "STRIPE_KEY").Revision
+	s.n.patch(t, ns+"?seal", `{"STRIPE_KEY":"second"}`)
+	s.n.put(t, ns, "ALLOWED", strings.Repeat("b.example.com,", 60))
+	out := newShell(t, s.ana, s.n).wantExit(0, "", fmt.Sprintf("undo %s@%d -y -propose", ns, first))
+
+	p := s.openOnPhone(s.n, s.bo, proposalPage(found(out, `proposal (\d+)`)[0]))
+	p.waitInView("#main .diff-list .warning")
+	p.click("Approve")
+	p.waitFor(`/^2 .*older STRIPE_KEY/.test(query('.dialog-body').innerText)`)
+	p.waitInView("#dialog .dialog-body > :first-child")
+	p.waitInView("#dialog .diff-list .warning")
+}
+
 // TestConsoleGrants edits the grants of proposers and approvers, and checks where they show.
 func TestConsoleGrants(t *testing.T) {
 	t.Parallel()
@@ -408,7 +428,7 @@ func TestConsoleGrants(t *testing.T) {
 	}
 
 	p := s.openSignedIn(n, adminKey, "#/-/access")
-	p.waitText("Proposes and approves in *-production", "tbody")
+	p.waitText("approves *-production", "tbody")
 	p.click("New API key")
 	p.fill("API key name", "di")
 	p.fill("May propose and approve changes to", "*-production")

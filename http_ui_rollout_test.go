@@ -64,7 +64,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 	p.waitText("to LEVEL was rolled back", ".rollout")
 	rollback := n.lastEvent(t, ns).Revision
 	p = b.openSignedIn(n, adminKey, "")
-	p.waitText("3 healthy Up to date Earlier rollback", ".activity")
+	p.waitText("3 healthy Up to date Earlier rollback", "td:nth-child(3)")
 	p.visit("#/" + ns)
 	p.waitText(fmt.Sprintf("was rolled back in @%d", rollback), "#rollback")
 	p.waitText("failed: exit status 3", "#rollback")

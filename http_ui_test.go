@@ -277,7 +277,7 @@ func TestConsoleEditors(t *testing.T) {
 	p.waitText("NAME must be [a-z]+ (validation rule in console.rules)", "#panel")
 	p.fill("Value", "xyz")
 
-	open("db/pool", "input[type=number][min='1'][max='100']")
+	open("db/pool", "textarea")
 	p.waitText("Validation rule: 1..100 from console.rules")
 	p.fill("Value", "200")
 	p.waitText("Enter a number from 1 to 100")
@@ -703,6 +703,25 @@ func TestConsoleRetention(t *testing.T) {
 	p.checkView("trimmed history")
 	p.visit("#/-/history/young")
 	p.waitFor(`!!document.querySelector('.change') && !document.body.innerText.includes('Retention')`)
+}
+
+// TestConsoleLeaverSecrets checks that Revoke names the same secrets as "confman key rm".
+func TestConsoleLeaverSecrets(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startConsoleCluster(t, 1)
+	n := c.nodes[0]
+	ana := newShell(t, c.putAPIKey("ana", `{"role":"admin"}`), n)
+	n.put(t, namesNamespace, "...rule/shop/hosts", ana.newAgeKey("age.key"))
+	ana.wantExit(0, "TYPED=1\nROTATED=1\nREDACTED=1\n", "set shop -secret")
+	n.patch(t, "shop?seal", `{"ROTATED":"2","FOREIGN":"2"}`)
+	ana.wantExit(0, "", "share -always shop eu -y "+newIdentity(t).Recipient().String())
+	reencrypt(t, n, "shop", "TYPED", "1")
+	reencrypt(t, n, "shop", "REDACTED", "1")
+	ana.wantExit(0, "", "redact shop REDACTED -y")
+
+	p := b.openSignedIn(n, adminKey, "#/-/access")
+	p.click("Revoke ana")
+	p.waitFor(`[...$('checklist').querySelectorAll('li .mono')].map(e => e.innerText).join('|') === 'shop/TYPED|shop/REDACTED'`)
 }
 
 // TestConsoleExpiredGroup checks that a save names a group whose credential has expired.
@@ -1211,7 +1230,7 @@ func TestConsoleAPIKeys(t *testing.T) {
 		t.Errorf("got the next steps %q", blocks[1:])
 	}
 	p.click("Done")
-	p.waitText("web admin Read-write access to shop-* Read access to common no use recorded", "tbody")
+	p.waitText("web admin shop-* reads common no use recorded", "tbody")
 
 	// A use through another node counts.
 	newShell(t, key, c.nodes[1]).mustRun("get", "shop-dev")
@@ -1272,7 +1291,7 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.choose("Role", "app")
 	p.click("Review")
 	p.confirm()
-	p.waitText("root app Read access to all namespaces, and rolls back a change that fails", "tbody")
+	p.waitText("root app all", "tbody")
 
 	// The history shows what changed.
 	p.visit("#/-/history")
@@ -1313,13 +1332,13 @@ func TestConsoleAPIKeys(t *testing.T) {
 	p.visit("#/")
 	p.visit("#/-/access")
 	p.waitText("may have been used more recently on " + down.id)
-	p.waitText("Read access to all namespaces unknown", "tbody")
+	p.waitText("all unknown", "tbody")
 
 	// A node that is removed takes its record with it.
 	n.request(t, "DELETE", "/api/v1/cluster/nodes/"+down.id+"?force", "")
 	p.visit("#/")
 	p.visit("#/-/access")
-	p.waitText("Read access to all namespaces not since", "tbody")
+	p.waitText("all not since", "tbody")
 }
 
 // exportJSON returns a namespace as JSON, with its secrets decrypted and without whitespace.
@@ -1803,7 +1822,7 @@ func TestConsolePromotion(t *testing.T) {
 	p.fill("Value of TOKEN", "hunter2")
 	p.click("Keep as draft")
 	p.waitText("4 unsaved changes in " + to)
-	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	p.waitFor(`dispatchEvent(new Event('pagehide')) && !JSON.stringify({...sessionStorage}).includes('hunter')`)
 	p.review()
 	p.waitText("TOKEN new secret, 7 characters")
 	p.confirm()
@@ -2091,7 +2110,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.press("Ctrl+Enter")
 
 	// The namespace has no recipients yet. The input is kept, but not in browser storage.
-	const notStored = `!JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter')`
+	const notStored = `dispatchEvent(new Event('pagehide')) && !JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter')`
 	p.waitText("confman share -always vault")
 	p.waitFor(notStored)
 	recipients := s.newAgeKey("age.key")
@@ -2522,7 +2541,7 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.visit("#/-/import/" + ns)
 	p.fill("Settings to import", `{"late":"hunter4"}`)
 	p.waitText("kept the existing secrets late; to replace one, enter its value and select it")
-	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	p.waitFor(`dispatchEvent(new Event('pagehide')) && !JSON.stringify({...sessionStorage}).includes('hunter')`)
 	p.fill("Settings to import", "\ufeffSMTP_PASSWORD=hunter4\n#OLD_PASSWORD=hunter4\ndb:password=hunter4\n")
 	p.waitFor(`[...document.querySelectorAll('.secret-picker input')].map(box => box.checked).join() === 'true,true'`)
 	var lines strings.Builder

@@ -6,7 +6,7 @@ import {loadLive} from './store.js'
 import {getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, filterField, matcher, pagedTable, pageHeader,
   recordCell, openDialog, cancelButton, submitButton, showError} from './components.js'
-import {state, grantsOf, isUnrestrictedAdmin} from './state.js'
+import {state, grantsOf, isUnrestrictedAdmin, roles} from './state.js'
 import {matchesPattern, patternsOverlap, namesNamespace} from './services.js'
 import {ago, count, longDate, mono, number, runCommand, runHint, shellWord} from './format.js'
 import {h, fill} from './dom.js'
@@ -22,9 +22,22 @@ export function describeAccess(access) {
   const phrases = {admin: 'Read-write access to ', approver: 'Proposes and approves in ', proposer: 'Proposes in '}
   return grantsOf(access).map(({role, namespaces}) =>
     h('p', phrases[role] ?? 'Read access to ',
-      namespaces && !namespaces.includes('*') ? mono(namespaces.join(', ')) : 'all namespaces',
+      isEverywhere(namespaces) ? 'all namespaces' : mono(namespaces.join(', ')),
       role === 'app' && ', and rolls back a change that fails'))
 }
+
+/** Lists the namespaces of an API key's role, and then those of its other grants. */
+function describeNamespaces(key) {
+  const list = patterns => isEverywhere(patterns) ? 'all' : mono(patterns.join(', '))
+  const others = ['approves', 'proposes', 'reads'].filter(grant => key[grant])
+  return [h('p', list(key.namespaces)), others.map(grant => h('p', h('span.muted', grant), ' ', list(key[grant])))]
+}
+
+const isEverywhere = patterns => !patterns || patterns.includes('*')
+
+/** Ranks an API key by its highest role, and then by whether that applies everywhere. */
+const powerOf = key =>
+  Math.max(...grantsOf(key).map(({role, namespaces}) => 2 * roles.indexOf(role) + Number(isEverywhere(namespaces))), 0)
 
 const searchable = key => [
   key.name, key.principal, key.issuer, key.through, grantsOf(key).map(({role, namespaces}) => [role, namespaces]),
@@ -44,7 +57,7 @@ export async function accessView(route, signal) {
   let keys = [], unused = ''
   const table = pagedTable({
     kind: 'records', label: 'API keys', growsOnScroll: false,
-    columns: ['API key', 'Role', 'Permissions', 'Last used', 'Expires', h('span.hidden-label', 'Actions')],
+    columns: ['API key', 'Role', 'Namespaces', 'Last used', 'Expires', h('span.hidden-label', 'Actions')],
     signatureOf: key => key, // each load replaces every row
     renderRow: key => keyRow(key, keys, unused),
   })
@@ -55,7 +68,7 @@ export async function accessView(route, signal) {
   }
   await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
     const {items, unreadNodes, recordedSince} = await listKeys({}, signal)
-    keys = items
+    keys = items.sort((a, b) => powerOf(b) - powerOf(a))
     unused = unreadNodes ? 'unknown'
       : recordedSince ? 'not since ' + new Date(recordedSince).toLocaleString('en') : 'no use recorded'
     draw()
@@ -84,7 +97,7 @@ function keyRow(key, all, unused) {
   return h('tr',
     h('th', {scope: 'row'}, mono(name), principal !== name && h('p.hint', 'used by ' + principal)),
     recordCell('Role', through ? badge('SSO') : badge(role, role === 'admin' && 'info')),
-    recordCell('Permissions', describeAccess(key),
+    recordCell('Namespaces', through ? describeAccess(key) : describeNamespaces(key),
       issuer && h('p.hint', 'Accepts JWTs from ', mono(issuer), ' with the claims ', mono(claimList))),
     recordCell('Last used',
       lastUsed ? ago(lastUsed) : h('span.muted', unused)),
@@ -119,7 +132,7 @@ function validatePatterns(text, isRequired = false) {
 }
 
 const patternsInput = (patterns, placeholder) =>
-  h('input.mono', {value: patterns?.join(', '), placeholder, autocapitalize: 'off', autocomplete: 'off'})
+  h('input.mono', {value: patterns?.join(', '), placeholder})
 
 function selectOf(options, value) {
   const select = h('select', options.map(([value, label]) => h('option', {value}, label)))
@@ -164,9 +177,7 @@ function expiryPicker(current) {
 
 /** Opens the form that edits an API key, or without one creates it. notice appears above it. */
 function editKey(key, notice) {
-  const name = h('input.mono', {
-    required: true, placeholder: 'web-server', 'data-autofocus': true, autocapitalize: 'off',
-  })
+  const name = h('input.mono', {required: true, placeholder: 'web-server', 'data-autofocus': true})
   const role = selectOf([
     ['reader', 'reader (read-only)'], ['app', 'app (read-only, but rolls back a change that fails)'],
     ['admin', 'admin (read-write)'],
@@ -292,7 +303,8 @@ function showNewKey(issued) {
     body: [
       h('section.stack', step('Copy it now. It will not be shown again.', issued.key, 'API key')),
       issued.role !== 'app' && h('section.stack', h('h3', 'For a person'),
-        step('Send them this sign-in link.', `${url}#key=${issued.key}`, 'sign-in link'),
+        step('Send them this link to paste into the sign-in form. If opened, it stays in the browser’s history.',
+          `${url}#key=${issued.key}`, 'sign-in link'),
         issued.role === 'admin' && [
           h('p', 'If they need to decrypt secrets, ask for the public key that ', mono('confman -keygen age'),
             ' prints on their machine.'),

@@ -15,9 +15,7 @@ import {ago, remaining, count, linkify, listKeys, mono} from './format.js'
 import {h} from './dom.js'
 
 export const namespaceInput = (value = '') =>
-  h('input.mono', {
-    value, placeholder: 'shop-dev', required: true, autocapitalize: 'off', autocomplete: 'off', list: 'namespaces',
-  })
+  h('input.mono', {value, placeholder: 'shop-dev', required: true, list: 'namespaces'})
 
 export function validateNamespace(ns) {
   if (!isValidNamespace(ns)) {
@@ -30,9 +28,7 @@ export function validateNamespace(ns) {
 /** Asks for the key of a new setting, and opens its editor at the URL that hrefOf returns. */
 export function newSetting(ns = '', hrefOf = href) {
   const namespace = namespaceInput(ns)
-  const key = h('input.mono', {
-    placeholder: 'DATABASE_HOST', required: true, autocapitalize: 'off', autocomplete: 'off',
-  })
+  const key = h('input.mono', {placeholder: 'DATABASE_HOST', required: true})
   const hasValue = text => /[=\n]|^{/.test(text.trim())
   const importText = text => {
     const target = namespace.value.trim(), earlier = getDraft(ns, '')
@@ -68,7 +64,7 @@ export function newSetting(ns = '', hrefOf = href) {
 }
 
 export function renameSetting(ns, key, hrefOf) {
-  const name = h('input.mono', {value: key, required: true, 'data-autofocus': true, autocapitalize: 'off'})
+  const name = h('input.mono', {value: key, required: true, 'data-autofocus': true})
   const revert = state.reverts.find(({namespace, keys}) => namespace === ns && keys.includes(key))
   openDialog({
     title: ['Rename ', mono(key), ' in ', mono(ns)], ns,

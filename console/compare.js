@@ -41,7 +41,7 @@ async function addAuthors(rows, ref, signal) {
 export async function compareView({ns, args}, signal) {
   const [from = '', to = ns] = args
   const [left, right] = [from, to]
-    .map(value => h('input.mono', {value, required: true, list: 'namespaces', autocomplete: 'off'}))
+    .map(value => h('input.mono', {value, required: true, list: 'namespaces'}))
   const onsubmit = event => {
     event.preventDefault()
     go(viewHref('compare', parseRef(left.value), parseRef(right.value)))

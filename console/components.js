@@ -89,7 +89,7 @@ export const pageHeader = ({crumbs, title, badges, description, actions}) => h('
   actions && h('div.page-actions', actions))
 
 export const filterField = (label, oninput) =>
-  h('input.filter', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off', oninput})
+  h('input.filter', {type: 'search', placeholder: label, 'aria-label': label, oninput})
 
 /**
  * Returns a function that reports whether each word in field is in a text, or in any spelling of a

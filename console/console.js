@@ -59,7 +59,8 @@
 //   format.js        formatting numbers, times and text
 //   services.js      conventions for services, environments and secrets
 //   dom.js           DOM helpers
-import {onKeyDown} from './keyboard.js'
+//   browser.js       the check for a browser that is too old
+import {onKeyDown, ignoreComposition} from './keyboard.js'
 import {startShell} from './shell.js'
 import {extractKey, showSignIn, hideSignIn, finishSSO} from './signin.js'
 import {homeView} from './home.js'
@@ -74,6 +75,7 @@ import {send} from './api.js'
 import {toast, showError} from './components.js'
 import {state, on, emit, tabStorage, deviceStorage, drafts} from './state.js'
 import {$, fill, lazy} from './dom.js'
+import {isSupported} from './browser.js'
 
 const {settingView} = lazy('./setting.js')
 const {historyView} = lazy('./history.js')
@@ -101,6 +103,7 @@ function signIn(apiKey) {
 }
 
 async function start() {
+  if (!isSupported) return
   if (location.hash.startsWith('#key=')) { // a sign-in link
     state.apiKey = extractKey(location.hash)
     history.replaceState(null, '', '#/')
@@ -168,6 +171,7 @@ addEventListener('unhandledrejection', event => {
 })
 
 addEventListener('hashchange', () => location.hash.startsWith('#key=') ? start() : isSignedIn() && navigate())
+addEventListener('keydown', ignoreComposition, {capture: true})
 addEventListener('keydown', onKeyDown)
 addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault() })
 

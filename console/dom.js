@@ -17,6 +17,13 @@ export const isTouch = () => matchMedia('(pointer: coarse)').matches
 const nodesOf = children => children.flat(Infinity).filter(child => child || child === 0)
 const properties = new Set(['value', 'disabled', 'checked'])
 
+// The defaults of every field. Without autocomplete=off, browsers write its text to their session
+// files. The other features would alter a key or a value, or send it to a service.
+const verbatim = {autocomplete: 'off', autocorrect: 'off', autocapitalize: 'off', spellcheck: 'false'}
+
+// The elements that hold keys, values and API keys, which a browser must not translate.
+const storedData = 'code, pre, textarea, .mono, .key, .value, .inline-diff, .diff, .chip, .service-name'
+
 /**
  * Creates an element, as in h('a.key', {href: '#/'}, 'text', child). Strings become text, never
  * HTML. Children may be nested in arrays, and falsy ones are skipped.
@@ -34,12 +41,14 @@ export function h(tag, props, ...children) {
     children.unshift(props)
     props = {}
   }
+  if (name === 'input' || name === 'textarea') props = {...verbatim, ...props}
   for (const [name, value] of Object.entries(props)) {
     if (value === undefined || value === null || value === false) continue
     if (name.startsWith('on') || properties.has(name)) element[name] = value
     else if (name === 'class') element.className += ' ' + value
     else element.setAttribute(name, value === true ? '' : value)
   }
+  if (element.matches(storedData)) element.translate = false
   element.append(...nodesOf(children))
   return /** @type {any} */ (element)
 }

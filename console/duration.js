@@ -11,9 +11,7 @@ const maxSeconds = 30 * 86400
  */
 export function durationPicker(initial = '', onChange, isProposal) {
   let enteredAt
-  const input = h('input', {
-    value: initial, 'aria-label': 'Custom duration', autocomplete: 'off', oninput,
-  })
+  const input = h('input', {value: initial, 'aria-label': 'Custom duration', oninput})
   const presets = ['', '15 min', '1 h']
     .map(text => button(text || 'Permanent', () => { input.value = text; oninput() }))
   const note = h('p.hint', {role: 'status'})

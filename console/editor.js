@@ -2,7 +2,7 @@
 
 import {reviewDrafts, explainRejection} from './drafts.js'
 import {describeSecret} from './secrets.js'
-import {typeError, rangeError, isDecimal} from './rules.js'
+import {typeError, rangeError} from './rules.js'
 import {largeTextArea} from './textarea.js'
 import {formatJSON, restoreLineEndings} from './diff.js'
 import {button, linkButton, secretTools, toggle} from './components.js'
@@ -26,19 +26,14 @@ function switchControl(value, onInput) {
   return control
 }
 
-/** Wraps an input or a select. @returns {Control} */
-const plainControl = input => ({element: input, input, get value() { return input.value }})
-
+/** @returns {Control} */
 function listControl(value, choices, oninput) {
   const options = [...new Set([...choices.includes(value) ? [] : [value], ...choices])]
   const input = h('select.mono', {'aria-label': 'Value', oninput},
     options.map(option => h('option', {value: option}, option || '(empty)')))
   input.value = value
-  return plainControl(input)
+  return {element: input, input, get value() { return input.value }}
 }
-
-const numberControl = (value, {min, max}, oninput) =>
-  plainControl(h('input.mono', {type: 'number', step: 'any', min, max, value, 'aria-label': 'Value', oninput}))
 
 /** @returns {Control} */
 export function textControl(value, isFile, onInput) {
@@ -54,18 +49,16 @@ export function textControl(value, isFile, onInput) {
 
 /** Returns the control that fits a value, or null if that is a text area. */
 function fittedControl({value, type}, rules, onInput) {
-  const lists = rules.filter(rule => rule.choices).map(rule => rule.choices), range = rules.find(rule => rule.min)
+  const lists = rules.filter(rule => rule.choices).map(rule => rule.choices)
   const choices = lists[0]?.filter(choice => lists.every(list => list.includes(choice)))
   const isBoolean = choices ? choices.length === 2 && choices.every(isBooleanText)
     : type === 'bool' || isBooleanText(value)
   if (isBoolean && (!value || isBooleanText(value))) return switchControl(value, onInput)
   if (choices) return listControl(value, choices, onInput)
-  if (range && (!value || isDecimal(value))) return numberControl(value, range, onInput)
   return null
 }
 
-export const isPlainEnter = event =>
-  event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey && !event.isComposing
+export const isPlainEnter = event => event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey
 
 export const describeRules = rules => rules.map(({text, source}) =>
   h('p.hint.rule', 'Validation rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
@@ -120,7 +113,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     control = fitted || textControl(value, isFile, onTyping)
     control.input.dataset.autofocus = ''
     control.input.onkeydown = event => { // a stray newline would corrupt a one-line value
-      const isOneLine = !isFile && !control.value.includes('\n') && event.target.matches('input, textarea')
+      const isOneLine = !isFile && !control.value.includes('\n') && event.target.matches('textarea')
       if (!isOneLine || !isPlainEnter(event)) return
       event.preventDefault()
       submit()

@@ -8,7 +8,7 @@ import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
 import {state, on, isAdmin, canEditSome, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
-import {groupServices, isProduction, isSystem, settingCount} from './services.js'
+import {groupServices, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand, runHint} from './format.js'
 import {h, fill, patch, lazy, coalesce} from './dom.js'
 
@@ -21,7 +21,7 @@ export async function homeView(route, signal) {
   const filter = filterField('Filter services', draw), total = h('span.muted', {role: 'status'})
   const system = h('section.stack'), body = h('div.page')
   const table = pagedTable({kind: 'services', label: 'Services', signatureOf, renderRow: serviceRow})
-  fill(table.head, h('th', 'Service'), h('th.environments', 'Environments'))
+  fill(table.head, h('th', 'Service'), h('th.environments', 'Environments'), h('th.health', 'Health'))
   const header = pageHeader({
     title: 'Settings',
     actions: canEditSome() && [
@@ -71,16 +71,18 @@ const signatureOf = service => JSON.stringify([service, service.members.map(({pa
 
 function chip(namespace) {
   const {path, environment} = namespace, keys = settingCount(namespace), size = count(keys, 'setting')
-  const link = h('a.chip', {href: href(path), class: isProduction(path) && 'production'},
+  return h('a.chip', {href: href(path), 'aria-label': `${path} ${size}`},
     environment ? [environment, ' ', h('span.tally', number(keys))] : size)
-  link.ariaLabel = `${path} ${size}`
+}
+
+function health({path, environment}) {
   const status = statusLink(path)
-  return status ? h('span.activity', link, status) : link
+  return status && h('div.activity', environment && h('span.hint', environment), status)
 }
 
 const row = (name, link, description, members) => h('tr', {onclick: followLink},
   h('td', h('a.service-name', {href: link, 'data-row': true}, name), ' ', description && h('span.muted', description)),
-  h('td.environments', h('div', members.map(chip))))
+  h('td.environments', h('div', members.map(chip))), h('td.health', members.map(health)))
 
 function serviceRow({name, members}) {
   const link = members.length > 1 ? viewHref('service', name) : href(members[0].path)
@@ -98,9 +100,7 @@ function welcome() {
   }
   const ns = canWrite('shop-dev') ? 'shop-dev' : state.me.namespaces[0].replace('*', 'dev')
   const step = (title, ...content) => h('li', h('h3', title), content)
-  const text = h('textarea.file', {
-    required: true, placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false', autocapitalize: 'off',
-  })
+  const text = h('textarea.file', {required: true, placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7'})
   const onsubmit = event => {
     event.preventDefault()
     setDraft('', '', {...drafts.get('/'), value: text.value, target: ns, isSecret: true})

@@ -142,8 +142,7 @@ export async function importView({ns}, signal) {
   const format = h('select', {onchange() { isFormatChosen = true; preview() }},
     Object.entries(formats).map(([value, {label}]) => h('option', {value}, label)))
   const text = h('textarea.file', {
-    value: draft.value ?? '', placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', spellcheck: 'false',
-    autocapitalize: 'off', oninput: preview,
+    value: draft.value ?? '', placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', oninput: preview,
   })
   const file = h('input', {
     type: 'file', onchange: () => file.files[0] && open(file.files[0]),

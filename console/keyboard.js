@@ -114,8 +114,18 @@ function handlerOf({key, target, ctrlKey, metaKey, altKey}) {
   return !isTyping && hasSingleKeyShortcuts() && Object.hasOwn(singleKeys, key) && singleKeys[key]
 }
 
+/**
+ * Keeps the keys that belong to an input method (IME) from every other handler. Safari ends the
+ * composition before its last key event, which then has only the key code 229.
+ */
+export function ignoreComposition(event) {
+  if (!event.isComposing && event.keyCode !== 229) return
+  event.stopImmediatePropagation()
+  if (event.key === 'Enter' || event.key === 'Escape') event.preventDefault() // would submit or close a dialog
+}
+
 export function onKeyDown(event) {
-  const handler = !event.isComposing && handlerOf(event)
+  const handler = handlerOf(event)
   if (!handler) return
   event.preventDefault()
   handler()

@@ -17,7 +17,7 @@ import {button, linkButton, badge, callout, changeLink, codeBlock, emptyState, i
 import {state, on, emit, canApprove, watchUser, href, proposalHref, viewHref} from './state.js'
 import {affectsRecipients, isSealed, recipientsKey, recipientsLast, rollbackComment, spellOverride, typeOf,
   variableName} from './services.js'
-import {ago, exactDuration, exactTime, linkify, mono, typeName} from './format.js'
+import {ago, count, exactDuration, exactTime, linkify, listKeys, mono, typeName} from './format.js'
 import {h, fill, patch, coalesce} from './dom.js'
 
 /** @typedef {import('./state.js').Proposal} Proposal */
@@ -39,10 +39,12 @@ function secretChange({from}, secret) {
     secret?.findings?.map(({text}) => h('p.hint.warning', `Warning: ${text}.`)))
 }
 
-/** @param {Proposal} proposal */
+/** Renders the secrets with findings first, and then the other secrets. @param {Proposal} proposal */
 function changeRows({namespace, changes, secrets = []}) {
   let lines = 0
-  return changes.toSorted(recipientsLast).map(change => {
+  const flagged = new Set(secrets.filter(({findings}) => findings).map(({key}) => key))
+  const rank = ({key, from, to}) => Number(flagged.has(key)) + Number([from, to].some(entry => isSealed(entry?.value)))
+  return changes.toSorted((a, b) => rank(b) - rank(a) || recipientsLast(a, b)).map(change => {
     const {key, from, to} = change, isSecret = isSealed(to?.value)
     if (!isSecret) lines += countLines(change)
     const showsType = to && (from ? isSecret && typeOf(from) !== typeOf(to) : typeOf(to) !== 'string')
@@ -55,21 +57,29 @@ function changeRows({namespace, changes, secrets = []}) {
 
 const changeList = rows => h('div.diff-list.whole', {role: 'group', 'aria-label': 'Changes'}, rows)
 
-/** Renders all that an approval would do. @param {Proposal} proposal */
-function describeChanges(proposal) {
-  const {changes = [], encrypts, revert} = proposal
-  const secrets = new Set(changes.filter(({from}) => isSealed(from?.value)).map(({key}) => variableName(key)))
-  const exposed = changes.filter(({key, to}) => to && !isSealed(to.value) && secrets.has(variableName(key)))
-  const warn = (...text) => callout('warning', text)
-  return [
-    changes.length > 0 && changeList(changeRows(proposal)),
-    revert && warn(`It reverts automatically ${exactDuration(parseInt(revert))} after the approval.`),
-    encrypts && warn('Plaintext becomes a secret, which validation rules do not check: ', mono(encrypts.join(', '))),
-    exposed.length > 0 && warn('A secret becomes plaintext: ', mono(exposed.map(({key}) => key).join(', '))),
+/** Renders the number of changes and their risks, which a long value must not push out of view. */
+function summarize(/** @type {Proposal} */ {changes = [], secrets = [], encrypts = [], revert}) {
+  const replaced = new Set(changes.filter(({from}) => isSealed(from?.value)).map(({key}) => variableName(key)))
+  const exposed = changes.filter(({key, to}) => to && !isSealed(to.value) && replaced.has(variableName(key)))
+  const deleted = changes.filter(({from, to}) => isSealed(from?.value) && !to)
+  const isOlder = ({findings}) => findings?.some(({code}) => code === 'older')
+  const risk = (text, items) => items.length > 0 && [` ${text} `, mono(listKeys(items.map(({key}) => key))), '.']
+  const risks = [
+    risk('Restores an older', secrets.filter(isOlder)),
+    risk('See the warning about', secrets.filter(secret => secret.findings && !isOlder(secret))),
+    risk('A secret becomes plaintext:', exposed),
+    risk('A secret is deleted:', deleted),
+    risk('Plaintext becomes a secret, which validation rules do not check:', encrypts.map(key => ({key}))),
     changes.some(({key}) => key === recipientsKey) &&
-      warn(mono(recipientsKey), ' decides who can decrypt the secrets that are written from now on.'),
-  ]
+      [' ', mono(recipientsKey), ' decides who can decrypt the secrets that are written from now on.'],
+    revert && ` It reverts automatically ${exactDuration(parseInt(revert))} after the approval.`,
+  ].filter(Boolean)
+  const total = changes.length > 0 && h('b', count(changes.length, 'change'), '.')
+  return risks.length ? callout('warning', total, risks) : h('p', total)
 }
+
+/** @param {Proposal} proposal */
+const describeChanges = proposal => proposal.changes?.length > 0 && changeList(changeRows(proposal))
 
 /** Replaces the review of a proposal that someone else has closed meanwhile with its page. */
 function showClosed(id) {
@@ -89,7 +99,7 @@ async function approve({id}) {
   review({
     title: [`Approve proposal ${id} to `, mono(ns)], ns, request, verb: 'Approve', isApproval: true, isPermanent: true,
     rows: changes, changes: describeChanges(proposal), noun: 'approval', onMissing: () => showClosed(id),
-    isStalled: !!findNote(body, 'rollout-stalled'),
+    summary: summarize(proposal), isStalled: !!findNote(body, 'rollout-stalled'),
     notes: [byline('Proposed', actor, createdAt, comment), notesOf(body).map(serverWarning)],
   })
 }
@@ -131,7 +141,7 @@ function openPage(proposal, applications) {
   const canReject = canApprove(namespace) || actor === state.me.actor
   return [
     header(id, namespace, proposalBadge(proposal)), nextStep(proposal),
-    h('div.card.form', byline('Proposed', actor, createdAt, comment), describeChanges(proposal),
+    h('div.card.form', summarize(proposal), byline('Proposed', actor, createdAt, comment), describeChanges(proposal),
       changes.some(({to}) => isSealed(to?.value)) && h('p.hint', 'The web UI cannot show a secret. ',
         'A recipient can check it with ', mono(`confman approve ${id} -show`), '.'),
       applications,

@@ -24,6 +24,7 @@ import {$, h, fill, patch, isTouch, sleep} from './dom.js'
  * @property {import('./api.js').Request} request  what Save sends
  * @property {Row[]} [rows]
  * @property {any} [changes]           replaces the diff of the rows
+ * @property {any} [summary]           content above all else
  * @property {any} [notes]             content above the diff
  * @property {any} [refusal]           explains why the change cannot be saved here
  * @property {string} [verb]           the label of the Save button
@@ -99,7 +100,7 @@ export function review(plan) {
   }
   const comment = h('input', {
     value: input.comment, placeholder: 'Why? Shown in the history', maxlength: 500, 'data-autofocus': !isTouch(),
-    oninput: remember,
+    spellcheck: 'true', oninput: remember,
   })
   const duration = durationPicker(input.duration, remember, isProposal)
   const save = submitButton('', {id: 'save', kind: plan.isDestructive ? 'primary danger' : 'primary'})
@@ -131,6 +132,7 @@ export function review(plan) {
     title: plan.title, ns, isWide: plan.isWide ?? rows.length > 0, onSubmit: submit,
     actions: [cancelButton(), plan.onBack && button('Back', plan.onBack), save],
     body: [
+      plan.summary,
       rollout.failures,
       plan.notes,
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
@@ -148,7 +150,9 @@ export function review(plan) {
       notSaved,
     ],
   })
-  if (plan.isApproval) form.querySelector('.dialog-body').scrollTop = 0 // the focus has moved it past any warning
+  if (plan.isApproval) { // the focus has scrolled past any warning
+    for (const box of [$('dialog'), form.querySelector('.dialog-body')]) box.scrollTop = 0
+  }
   form.onkeydown = event => { // holding down the key that opened the review must not confirm it
     if (!event.repeat || event.key !== 'Enter') return
     event.preventDefault()

@@ -7,7 +7,7 @@ import {sharingRulesIn} from './secrets.js'
 import {getAll, getEntries, getList} from './api.js'
 import {callout, codeBlock, openDialog, submitButton} from './components.js'
 import {state, proposalHref, viewHref} from './state.js'
-import {namesNamespace} from './services.js'
+import {isReencryption, isSealed, namesNamespace, readLabel} from './services.js'
 import {count, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -40,10 +40,39 @@ async function instanceSteps(principal) {
   ]
 }
 
+/** Renders the steps for the current secrets that the holder of an API key wrote. See cli_key_rm.go. */
+async function secretSteps({principal, through, issuer, claims}) {
+  const secrets = await getAll('/secrets', {limit: 10000})
+  if (!secrets.length) return []
+  const pathOf = ({namespace, key}) => `${namespace}/${key}`
+  const written = new Set(), redacted = new Set()
+  let isTrimmed = false
+  for (const by of through ? [principal, `${issuer}/${claims?.sub}`] : [principal]) {
+    const {items, trimmed} = await getList('/audit', {by})
+    isTrimmed ||= !!trimmed
+    for (const event of items.filter(({actor}) => actor.toLowerCase() === by.toLowerCase())) {
+      const {oldValue, newValue} = event
+      if (event.redacted?.newValue) redacted.add(pathOf(event))
+      if (!isSealed(newValue) || isReencryption(oldValue, newValue)) continue
+      written.add(readLabel(newValue)?.setAt ?? pathOf(event))
+    }
+  }
+  const isWritten = secret => written.has(secret.setAt ?? pathOf(secret))
+  const step = (text, list) => list.length > 0 && h('li', h('p', text, mono(list.map(pathOf).join(', ')), '.'))
+  return [
+    step(`Rotate the secrets that ${principal} wrote or proposed: `, secrets.filter(isWritten)),
+    step(`${principal} may also know these secrets, whose history is redacted: `,
+      secrets.filter(secret => !isWritten(secret) && redacted.has(pathOf(secret)))),
+    isTrimmed && h('li', h('p', `Retention has left the history incomplete, so ${principal} may know older secrets.`)),
+  ]
+}
+
 /** Returns the steps that remain once an API key is revoked. others are all the other API keys. */
-async function remainingSteps({name, principal}, others) {
-  const [book, issued, instances] =
-    await Promise.all([getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal)])
+async function remainingSteps(revoked, others) {
+  const {name, principal} = revoked
+  const [book, issued, instances, secrets] = await Promise.all([
+    getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal), secretSteps(revoked),
+  ])
   const rules = sharingRulesIn(book)
   const own = others.filter(key => key.principal.toLowerCase() === principal.toLowerCase() && !key.through)
   const names = keys => mono(keys.map(key => key.name).join(', '))
@@ -66,6 +95,7 @@ async function remainingSteps({name, principal}, others) {
     ...[...recipients].map(unshare),
     recipients.size > 0 &&
       h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),
+    ...secrets,
     own.length > 0 && h('li', h('p', `${principal} has other API keys: `, names(own), '. Revoke them too.')),
     issued.length > 0 && h('li',
       h('p', `${principal} created or changed these API keys, and may still hold them: `, names(issued),

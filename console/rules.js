@@ -46,11 +46,10 @@ export function validateKey(key) {
 }
 
 const decimal = /^-?\d+(\.\d+)?$/
-export const isDecimal = value => decimal.test(value)
 
 /** Returns an error message if a value is outside a range, and '' otherwise. */
 export function rangeError(value, rules) {
-  const broken = rules.find(({min, max}) => min && !(isDecimal(value) && +value >= +min && +value <= +max))
+  const broken = rules.find(({min, max}) => min && !(decimal.test(value) && +value >= +min && +value <= +max))
   return broken ? `Enter a number from ${broken.min} to ${broken.max}` : ''
 }
 

@@ -43,8 +43,8 @@ export function showSignIn(error, onKey) {
   }
   cover(h('form', {onsubmit}, h('img', {src: 'console/icon.svg', alt: ''}), h('h1', 'Sign in to Confman'), providers,
     field('API key', input), h('p.error', {id: 'signin-error', role: 'alert'}, error), submitButton('Sign in'),
-    h('p.hint', 'Ask your administrator for an API key. If you just started this server, the admin API key is in ',
-      mono('data/node1/admin.key'), '.')))
+    h('p.hint', 'Paste the API key or the sign-in link from your administrator. ',
+      'If you just started this server, the admin API key is in ', mono('data/node1/admin.key'), '.')))
   input.focus()
   listProviders(providers)
   requestKeyFromOpener(onKey)

@@ -40,7 +40,7 @@ import {isSystem, matchesPattern} from './services.js'
  * @property {string} [revert]     how long after the approval it reverts, such as 900s
  * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
  * @property {{key: string, from: ?Entry, to: ?Entry}[]} [changes]  likewise
- * @property {{key: string, setAt?: string, findings?: {text: string}[]}[]} [secrets]  likewise
+ * @property {{key: string, setAt?: string, findings?: {code: string, text: string}[]}[]} [secrets]  likewise
  */
 
 /**
@@ -114,7 +114,7 @@ export function watchUser() {
   return () => userChanges !== start
 }
 
-const roles = ['reader', 'app', 'proposer', 'approver', 'admin'] // lowest first
+export const roles = ['reader', 'app', 'proposer', 'approver', 'admin'] // lowest first
 
 /** Returns the grants of an API key or the user, highest first. @param {Access} access */
 export function grantsOf({grants, role, namespaces, reads, proposes, approves}) {
@@ -158,8 +158,7 @@ export function whyNotEditable(ns) {
 export const isAdmin = () => state.me.role === 'admin'
 export const isUnrestrictedAdmin = () => isAdmin() && !state.me.namespaces
 
-// Drafts by namespace/key. The import form uses an empty key. All but secrets are also kept in
-// session storage.
+// Drafts by namespace/key. The import form uses an empty key.
 export const drafts = new Map(JSON.parse(tabStorage.drafts || '[]'))
 
 /** @returns {Draft | undefined} */
@@ -173,13 +172,24 @@ export function setDrafts(ns, pairs) {
   const changed = pairs.filter(([key, draft]) =>
     draft ? drafts.set(ns + '/' + key, draft) : drafts.delete(ns + '/' + key))
   if (!changed.length) return
+  if (document.hidden) storeDrafts()
+  else delete tabStorage.drafts
+  emit('drafts')
+}
+
+/**
+ * Keeps all drafts but secrets for a reload. Browsers write session storage to disk, and a user may
+ * type a value before turning on Secret, so this waits until the page is hidden.
+ */
+function storeDrafts() {
   try {
     tabStorage.drafts = JSON.stringify([...drafts].filter(([, {isSecret}]) => !isSecret))
   } catch {
     delete tabStorage.drafts // over quota
   }
-  emit('drafts')
 }
+addEventListener('pagehide', storeDrafts)
+addEventListener('visibilitychange', () => document.hidden && storeDrafts()) // a discarded tab gets no pagehide
 
 /** Returns the edited settings, of one namespace or of all, as drafts with ns and key. */
 export const listDrafts = only => [...drafts]

@@ -7,7 +7,7 @@ const partSize = 65536 // characters in the text area; many more make typing slo
 // time, but searches all of it.
 export function largeTextArea(value, oninput) {
   let before = '', after = ''
-  const field = h('textarea', {spellcheck: 'false', autocapitalize: 'off', 'aria-label': 'Value', oninput})
+  const field = h('textarea', {'aria-label': 'Value', oninput, oncopy: copyUnmasked, oncut: copyUnmasked})
   const place = h('span.muted', {role: 'status'})
   const whole = () => before + field.value + after
 
@@ -42,6 +42,15 @@ export function largeTextArea(value, oninput) {
 
   show(0, value.replace(/\r\n?/g, '\n')) // normalize as a text area does
   return {element: [field, parts], field, get value() { return whole() }, set value(text) { show(0, text) }}
+}
+
+/** Copies or cuts the selected text of a secret. The browser would copy the dots that mask it. */
+function copyUnmasked(event) {
+  const field = event.currentTarget, text = field.value.slice(field.selectionStart, field.selectionEnd)
+  if (!text || !field.matches('[data-secret]')) return
+  event.preventDefault()
+  event.clipboardData.setData('text/plain', text)
+  if (event.type === 'cut') document.execCommand('delete') // unlike an assignment, this can be undone
 }
 
 const lineCount = text => text.split('\n').length

@@ -64,7 +64,7 @@ function asOfField(ns, initial) {
     input.blur()
   }
   const input = h('input.mono', {
-    id: 'as-of', value: initial, placeholder: 'now', list: 'times', autocomplete: 'off', oninput: check, onkeydown,
+    id: 'as-of', value: initial, placeholder: 'now', list: 'times', oninput: check, onkeydown,
   })
   const onsubmit = event => {
     event.preventDefault()
