@@ -84,6 +84,31 @@ func manualBlocks(t *testing.T, page string) (all []manualBlock) {
 // singleNodeScript starts a node as in README.md.
 const singleNodeScript = "confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done\n"
 
+// colleagueScript gives each person a home directory, and carries the messages between them.
+const colleagueScript = `
+team=$PWD
+unset XDG_CONFIG_HOME XDG_CACHE_HOME
+onLaptopOf() {
+	export HOME=$team/homes/$1
+	mkdir -p "$HOME"
+	if [ "$1" = admin ]; then cd "$team"; else cd "$HOME"; fi
+}
+onLaptopOf admin
+mkdir stubs
+printf '#!/bin/sh\necho "$DB_PASSWORD" >received\n' >stubs/npm
+chmod +x stubs/npm
+PATH=$team/stubs:$PATH
+confman() {
+	case "$*" in
+	"-keygen age") command confman "$@" | tee "$team/message" ;;
+	"key add ana "* | "key add bo-dev "*) script -qefc "confman ${*@Q}" /dev/null | tr -d '\r' | tee "$team/message" ;;
+	*PUBLIC-KEY*) command confman "${@/PUBLIC-KEY/$(cat "$team/message")}" ;;
+	*LINK) command confman login "$(grep -o 'http://.*#key=.*' "$team/message")" ;;
+	*) command confman "$@" ;;
+	esac
+}
+`
+
 // pageSetup maps each manual page to the shell code that runs before its examples. Shell functions
 // stub out the commands that a test cannot run.
 var pageSetup = map[string]string{
@@ -99,6 +124,7 @@ go() {
 }
 `,
 	"docs/first-week.md":             firstWeekScript,
+	"docs/access.md":                 singleNodeScript + colleagueScript,
 	"docs/concepts.md":               "export TMPDIR=$PWD\n", // the page starts its own server
 	"docs/reference/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	"docs/http.md":                   "REPOSITORY=$OLDPWD\n" + singleNodeScript,
