@@ -1,6 +1,6 @@
 //go:build integration
 
-// Mutation testing of rollout.go.
+// Mutation testing of rollout.go and rollout_record.go.
 
 package main
 
@@ -14,13 +14,20 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 )
 
 // mutationHooks lets $CONFMAN_MUTANT, such as "17 true", decide what one marked expression yields.
-const mutationHooks = `
+const mutationHooks = `package main
+
+import (
+	"fmt"
+	"os"
+)
+
 var mutant, mutantValue = func() (id int, value bool) {
-	mutantfmt.Sscan(mutantos.Getenv("CONFMAN_MUTANT"), &id, &value)
+	fmt.Sscan(os.Getenv("CONFMAN_MUTANT"), &id, &value)
 	return
 }()
 
@@ -73,12 +80,14 @@ func markConditions(file *ast.File) map[ast.Expr]string {
 	return hooks
 }
 
-// TestRolloutConditions makes each condition of rollout.go always true, and then always false, and
-// checks that TestRolloutDecisions or TestRolloutSimulation fails. A condition that survives needs
-// a scenario, or must go.
-func TestRolloutConditions(t *testing.T) {
-	source, fset := text(t, "rollout.go"), token.NewFileSet()
-	file, err := parser.ParseFile(fset, "rollout.go", source, parser.SkipObjectResolution)
+// A mutationSite is an expression that a hook wraps.
+type mutationSite struct{ position, source, hook string }
+
+// insertHooks returns the source of a file with a hook around each condition, and those conditions.
+// It numbers them from firstID.
+func insertHooks(t *testing.T, name string, firstID int) (_ string, sites []mutationSite) {
+	source, fset := text(t, name), token.NewFileSet()
+	file, err := parser.ParseFile(fset, name, source, parser.SkipObjectResolution)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,21 +98,40 @@ func TestRolloutConditions(t *testing.T) {
 	}
 	slices.SortFunc(exprs, func(a, b ast.Expr) int { return cmp.Or(cmp.Compare(a.Pos(), b.Pos()), cmp.Compare(b.End(), a.End())) })
 
-	insertions := map[int]string{offset(file.Name.End()): `; import (mutantfmt "fmt"; mutantos "os")`}
+	insertions := map[int]string{}
 	for i, e := range exprs {
-		insertions[offset(e.Pos())] += fmt.Sprintf("%s(%d, ", hooks[e], i+1)
+		insertions[offset(e.Pos())] += fmt.Sprintf("%s(%d, ", hooks[e], firstID+i)
 		insertions[offset(e.End())] += ")"
+		sites = append(sites, mutationSite{fset.Position(e.Pos()).String(), source[offset(e.Pos()):offset(e.End())], hooks[e]})
 	}
 	var marked []byte
 	for i := range len(source) {
 		marked = append(append(marked, insertions[i]...), source[i])
 	}
+	return string(marked), sites
+}
+
+// TestRolloutConditions makes each condition of rollout.go and rollout_record.go always true, and
+// then always false, and checks that TestRolloutDecisions or TestRolloutSimulation fails. A
+// condition that survives needs a scenario, or must go.
+func TestRolloutConditions(t *testing.T) {
+	sources := map[string]string{"rollout_hooks.go": mutationHooks}
+	var sites []mutationSite
+	for _, name := range []string{"rollout.go", "rollout_record.go"} {
+		source, found := insertHooks(t, name, len(sites)+1)
+		sources[name] = source
+		sites = append(sites, found...)
+	}
 	dir := t.TempDir()
-	mutated := filepath.Join(dir, "rollout.go")
+	var replacements []string
+	for name, source := range sources {
+		path := filepath.Join(dir, name)
+		writeFile(t, path, source)
+		replacements = append(replacements, fmt.Sprintf("%q: %q", name, path))
+	}
 	overlay := filepath.Join(dir, "overlay.json")
 	exe := filepath.Join(dir, "test")
-	writeFile(t, mutated, string(marked)+mutationHooks)
-	writeFile(t, overlay, fmt.Sprintf(`{"Replace": {"rollout.go": %q}}`, mutated))
+	writeFile(t, overlay, `{"Replace": {`+strings.Join(replacements, ", ")+`}}`)
 	runOrFail(t, "env", "GOGC=400", "go", "test", "-c", "-vet=off", "-gcflags=-dwarf=false", "-ldflags=-w", "-overlay", overlay, "-o", exe, ".")
 
 	// The cheapest run comes first. The simulation plays one kind of schedule after another, so a
@@ -126,16 +154,15 @@ func TestRolloutConditions(t *testing.T) {
 	if !passes("0") {
 		t.Fatal("the tests fail without a mutation")
 	}
-	for i, e := range exprs {
+	for i, site := range sites {
 		for _, value := range []bool{false, true} {
-			if value && hooks[e] == "mutateStates" {
+			if value && site.hook == "mutateStates" {
 				continue
 			}
-			at := fset.Position(e.Pos())
-			t.Run(fmt.Sprintf("%d:%d=%t", at.Line, at.Column, value), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s=%t", site.position, value), func(t *testing.T) {
 				t.Parallel()
 				if passes(fmt.Sprint(i+1, value)) {
-					t.Errorf("no test needs %s", source[offset(e.Pos()):offset(e.End())])
+					t.Errorf("no test needs %s", site.source)
 				}
 			})
 		}

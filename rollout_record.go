@@ -1,0 +1,241 @@
+// This file defines what the decisions in rollout.go work on: the record of a group, which outlasts
+// its leader, and the members, which each leader learns from their check-ins.
+
+package main
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// revisions identify settings. They hold the revision of each layer, or 0 for one that is deleted or
+// pinned to the past. A restore can lower them, so decisions compare them only for equality.
+type revisions []uint64
+
+func (r revisions) is(other revisions) bool { return r != nil && slices.Equal(r, other) }
+
+// at returns the revision of a layer, or 0 if r is nil.
+func (r revisions) at(layer int) uint64 {
+	if r == nil {
+		return 0
+	}
+	return r[layer]
+}
+
+// or returns a copy of r that takes each 0 from other.
+func (r revisions) or(other revisions) revisions {
+	merged := slices.Clone(r)
+	for i := range merged {
+		merged[i] = cmp.Or(merged[i], other.at(i))
+	}
+	return merged
+}
+
+// A groupRecord is the state of a group that its instances cannot tell. Only the leader writes it,
+// and rollout_store.go keeps it for the next one. Its times are in Unix milliseconds.
+type groupRecord struct {
+	settingsRecord
+	progressRecord
+	blameRecord
+	overrideRecord
+	outageRecord
+	presenceRecord
+}
+
+// A settingsRecord holds the settings that a group has passed, and those that it is trying.
+type settingsRecord struct {
+	Good     revisions `json:"good,omitzero"`     // what the group passed last
+	GoodAt   uint64    `json:"goodAt,omitzero"`   // the last store revision at which Good was current
+	Target   revisions `json:"target,omitzero"`   // what it is rolling out; Good if nothing
+	TargetAt uint64    `json:"targetAt,omitzero"` // like GoodAt
+
+	// Former is what an empty group had passed before it took a write directly, until it has Good
+	// again. Its new members return to that if they fail.
+	Former   revisions `json:"former,omitzero"`
+	FormerAt uint64    `json:"formerAt,omitzero"` // like GoodAt
+}
+
+// A progressRecord holds how far the rollout of Target has got.
+type progressRecord struct {
+	Phase     rolloutPhase `json:"phase,omitzero"`
+	BeganAt   int64        `json:"beganAt,omitzero"`      // the rollout waits for no instance that has started since
+	Retargets int          `json:"replacements,omitzero"` // how often Target has changed since the group was settled
+
+	Canary string `json:"canary,omitzero"` // the ID of the instance that goes first; while widening, of the last to get a turn
+	AtRisk string `json:"atRisk,omitzero"` // its name, from the grant of its turn until it has passed
+	TurnAt int64  `json:"turnAt,omitzero"` // of the last turn or loss; see isReplacement
+
+	// StalledMinutes counts from progressAt until the deadline has passed. Like SilentMinutes, it runs only
+	// under a leader, and advances in steps, because each costs a write. A change of leader
+	// therefore adds up to a minute to the deadline, and up to ten to groupMemory.
+	StalledMinutes int `json:"stalledMinutes,omitzero"`
+}
+
+// A blameRecord holds what counts against a change, and what the leader has done about it.
+type blameRecord struct {
+	Stops   int            `json:"stops,omitzero"`   // of first instances that Target may have made unhealthy
+	Losses  int            `json:"losses,omitzero"`  // of instances in their turn, since a first one passed
+	Failure rolloutFailure `json:"failure,omitzero"` // the latest, even if it is over
+	Culprit revisions      `json:"culprit,omitzero"` // the first Target that failed, until one of its keys changes
+
+	// IsCulpritKept reports that the rollback of Culprit had nothing to restore. Undoing later writes
+	// would not help.
+	IsCulpritKept    bool `json:"culpritKept,omitzero"`
+	IsCulpritNoticed bool `json:"culpritNoticed,omitzero"` // see needsNotice
+
+	// SparingRollbacks counts those that have spared a layer since the group was settled.
+	SparingRollbacks int `json:"sparingRollbacks,omitzero"`
+
+	LastRollback revisions `json:"lastRollback,omitzero"` // the leader's last in each layer; no decision depends on it
+}
+
+// An overrideRecord holds the effect of writes with ?now; see rollout_override.go.
+type overrideRecord struct {
+	Override    uint64 `json:"override,omitzero"`  // the revision of the last one's audit event, until a rollout succeeds
+	IsOverruled bool   `json:"overruled,omitzero"` // one has not reached the group, which must not roll it back
+	Limited     []int  `json:"limited,omitzero"`   // the layers that -allow limits
+
+	// IsOverrideCleared reports that the last one is not why the group is down: an instance has stayed up
+	// with it, or the group was down before.
+	IsOverrideCleared bool `json:"overrideCleared,omitzero"`
+}
+
+// A presenceRecord holds what the leader knows of the members, also once they have gone.
+type presenceRecord struct {
+	Size           int   `json:"size,omitzero"`          // how many members a new leader expects
+	Trusted        []int `json:"trusted,omitzero"`       // the layers in which the last check-in had the role app or admin
+	IsLockedOut    bool  `json:"lockedOut,omitzero"`     // the credential of that check-in has lost its access
+	IsChangedEmpty bool  `json:"changedEmpty,omitzero"`  // a write has come since the last member left; see admit
+	SilentMinutes  int   `json:"silentMinutes,omitzero"` // since heardAt, in tens
+
+	// StoppedAt is the store revision of the last check-in, if that was the orderly stop of the last member.
+	StoppedAt uint64 `json:"stoppedAt,omitzero"`
+
+	// ExpiredWith is what every member had passed, if the group is locked out by an expiry.
+	ExpiredWith revisions `json:"expiredWith,omitzero"`
+}
+
+// A rolloutPhase is how far a group has got with Target.
+type rolloutPhase string
+
+const (
+	rolloutSettled  rolloutPhase = ""         // Target is Good, and members that lack it catch up
+	rolloutCanary   rolloutPhase = "canary"   // one member tries it
+	rolloutWidening rolloutPhase = "widening" // that one has passed, and the others follow
+	rolloutLost     rolloutPhase = "lost"     // a member has gone during its turn, and only its replacement may try
+	rolloutRejected rolloutPhase = "rejected" // nobody else gets it
+)
+
+// isOpen reports whether the group has yet to pass Target.
+func (r groupRecord) isOpen() bool { return r.Phase != rolloutSettled }
+
+func (r groupRecord) isHalted() bool { return r.Phase == rolloutLost || r.Phase == rolloutRejected }
+
+func (r groupRecord) isStopped() bool { return r.StoppedAt != 0 }
+
+// isFirstTurn reports whether only one member may have Target.
+func (r groupRecord) isFirstTurn() bool { return r.Phase == rolloutCanary || r.Phase == rolloutLost }
+
+// takesWriteDirectly reports whether the next instance would start with the latest settings. That lets
+// "stop, change, start" work, unless a change has failed or the instances are crashing.
+func (r groupRecord) takesWriteDirectly() bool {
+	hasTrouble := r.Culprit != nil || r.IsRestarting
+	return r.IsChangedEmpty && !hasTrouble
+}
+
+func (r *groupRecord) setGood(good revisions, at uint64) {
+	r.Good, r.GoodAt = good, at
+	r.Former, r.FormerAt = nil, 0
+}
+
+// forgetCulprit drops what counts against a change that has been fixed or has passed.
+func (r *groupRecord) forgetCulprit() {
+	r.Culprit = nil
+	r.IsCulpritKept = false
+	r.IsCulpritNoticed = false
+	r.Stops, r.Losses = 0, 0
+}
+
+// hasBlamelessLoss reports whether the only losses are those of pauseWithoutBlame.
+func (r *groupRecord) hasBlamelessLoss() bool { return r.Losses > 0 && r.Culprit == nil }
+
+// A rolloutFailure describes a rejection or a loss.
+type rolloutFailure struct {
+	Rejected revisions `json:"rejected,omitzero"` // nil for a first loss
+	Passed   revisions `json:"passed,omitzero"`   // Good at that time, which the rejection does not concern
+	ID       string    `json:"id,omitzero"`       // of the instance
+	Reason   string    `json:"reason"`
+	Details  []string  `json:"details,omitzero"`
+
+	RollbackDue  bool      `json:"rollbackDue,omitzero"`
+	ReadOnly     []int     `json:"readOnly,omitzero"` // the written layers in which the instance lacks the role app
+	IsBegun      bool      `json:"begun,omitzero"`    // so it must be finished
+	Spared       []int     `json:"spared,omitzero"`   // the layers that it leaves for another try; see chooseSpared
+	RolledBackIn revisions `json:"rolledBackIn,omitzero"`
+	Kept         string    `json:"kept,omitzero"` // why it was not rolled back
+}
+
+// A memberState is where a member stands with Target; see the table in rollout.go. Each is one bit,
+// so that states can be combined into a set. Turns are offered in this order.
+type memberState uint16
+
+const (
+	memberStarting memberState = 1 << iota
+	memberWaiting
+	memberDeferred
+	memberAiling
+	memberInTurn
+	memberPassed
+	memberSuspect
+	memberRejected
+	memberExcused
+
+	awaitedStates    = memberWaiting | memberInTurn | memberSuspect
+	unfinishedStates = awaitedStates | memberStarting | memberDeferred
+)
+
+// A groupMember is the leader's view of an instance.
+type groupMember struct {
+	instanceStatus
+	id, name           string
+	seq                uint64
+	startedAt, heardAt time.Time
+	exit               exitState
+	roles              []role // of its API key, by layer; see caller.rolesIn
+	limited            []int  // see checkIn
+	takesOverrides     bool   // likewise
+
+	state      memberState // as of the last decision
+	hasStarted bool        // it has had a lasting verdict, with any settings
+	judgedAt   int64       // its uptime at the first verdict on its current process; 0 before that
+	judgedFor  int64       // how many milliseconds a process has last run from then; 0 if none has
+	hasPassed  bool        // with Target, since its last turn
+	passed     revisions   // what it was last healthy with
+	isOffered  bool        // its next check-in gets a turn
+	isRemoved  bool        // it is remembered only to ignore its late check-ins
+}
+
+func (m *groupMember) is(states memberState) bool { return m.state&states != 0 }
+
+// time converts one of the times in the member's status.
+func (m *groupMember) time(ms int64) time.Time {
+	return m.startedAt.Add(time.Duration(ms) * time.Millisecond)
+}
+
+func (m *groupMember) isOverdue(now time.Time) bool { return now.Sub(m.heardAt) > memberOverdue }
+
+// isWornOut reports whether a suspect has failed with and without Target too often to try again.
+// Its application probably needs longer than -healthy to start.
+func (m *groupMember) isWornOut() bool {
+	return m.Outcome == trialRecovered && m.Recoveries > maxRetries
+}
+
+func isHealthy(m *groupMember) bool { return m.Health == healthOK }
+
+func isFailing(m *groupMember) bool { return m.Health == healthFailing }
+
+// inState matches the members that are in one of the states.
+func inState(states memberState) func(*groupMember) bool {
+	return func(m *groupMember) bool { return m.is(states) }
+}
