@@ -17,14 +17,14 @@ var outageTests = []decisionTest{
 		r.want("settled complete: passed")
 		r.leave("b", exitFailed)
 		r.want("settled paused:", "b has crashed")
-		r.check(r.cause == causeDown && !r.isDormant(), "the cause down")
+		r.check(r.status.cause == causeDown && !r.isDormant(), "the cause down")
 		r.join("c")
 		r.want("settled paused: excused")
 		r.check(r.find(isFailing) == nil, "no failing probe yet")
 		r.setHealth("c", healthFailing)
 		r.check(!r.IsDown && r.isInOutage(), "an outage of the probes")
 		r.pass("c")
-		r.check(r.state == rolloutComplete && !r.isInOutage(), "no outage")
+		r.check(r.status.state == rolloutComplete && !r.isInOutage(), "no outage")
 	}},
 	{"instances that are starting keep no group up, and one that is restarting does", "ab", func(r *rig) {
 		r.setHealth("a", healthTrying)
@@ -116,7 +116,7 @@ var outageTests = []decisionTest{
 		r.change()
 		r.take("a")
 		r.leave("a", exitFailed)
-		r.check(r.Losses == 0 && r.cause == causeDown, "no loss")
+		r.check(r.Losses == 0 && r.status.cause == causeDown, "no loss")
 	}},
 	{"if others remain, it pauses the rollout, and never counts against the change", "abc", func(r *rig) {
 		r.ail("abc")
@@ -131,7 +131,7 @@ var outageTests = []decisionTest{
 		r.check(r.Culprit == nil && r.outcome(0, 2, 0) == changeInconclusive, "no reason for a rollback")
 		r.leave("b", exitFailed)
 		r.leave("c", exitFailed)
-		r.check(r.cause == causeDown, "the cause down")
+		r.check(r.status.cause == causeDown, "the cause down")
 	}},
 	{"the end of the outage ends that pause, and the next loss is the first", "abc", func(r *rig) {
 		r.ail("abc")
@@ -233,7 +233,7 @@ var outageTests = []decisionTest{
 		r.write(storeFacts{})
 		r.override(reachNow, 0, 2, r.store, r.now)
 		r.leave("b", exitFailed)
-		r.check(r.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
+		r.check(r.status.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
 		r.check(r.delivery(0, 2).Outcome == changePending, "-wait held")
 		r.pass("c")
 		r.check(r.delivery(0, 2).Outcome == changePassed, "a delivery")
@@ -244,7 +244,7 @@ var outageTests = []decisionTest{
 		r.relabel("a")
 		r.leave("a", exitFailed)
 		r.leave("b", exitFailed)
-		r.check(r.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
+		r.check(r.status.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
 	}},
 	{"an override that has taken the group down is still blamed after the next one", "a", func(r *rig) {
 		r.write(storeFacts{})

@@ -252,8 +252,8 @@ func (s *simulation) checkCalm(g *simGroup) {
 		}
 		mayBeFixed := s.hasWritesAfter(g, g.endedIn) // no instance is left to tell
 		mustBeReported := isStored && !hasPassed && !mayBeFixed
-		if mustBeReported && !r.state.needsAttention() {
-			s.violatef("%s has died of %q, but the rollout is %s", g.name, g.diedOf, r.state)
+		if mustBeReported && !r.status.state.needsAttention() {
+			s.violatef("%s has died of %q, but the rollout is %s", g.name, g.diedOf, r.status.state)
 		}
 		return
 	}
@@ -271,17 +271,17 @@ func (s *simulation) checkCalm(g *simGroup) {
 		isCurrent := maps.Equal(in.values, stored)
 		mustBeReported := !isCurrent || bad != ""
 		switch {
-		case mustBeReported && !r.state.needsAttention():
-			s.violatef("%s runs %q and the store has %q, but the rollout is %s", in.name, in.values, stored, r.state)
+		case mustBeReported && !r.status.state.needsAttention():
+			s.violatef("%s runs %q and the store has %q, but the rollout is %s", in.name, in.values, stored, r.status.state)
 		case !isCurrent && mustArrive && !in.isBroken:
-			s.violatef("%s is stuck: %s, %s", in.name, r.state, r.reason)
+			s.violatef("%s is stuck: %s, %s", in.name, r.status.state, r.status.reason)
 		}
 	}
 
-	isStuck := r.state == rolloutPaused && hasBroken
+	isStuck := r.status.state == rolloutPaused && hasBroken
 	isRollbackDue := bad != "" && !mayWait && !isStuck
 	if isRollbackDue && !s.mayKeep(g) {
-		s.violatef("%q stays stored, and the rollout to %s is %s: %s", bad, g.name, r.state, r.reason)
+		s.violatef("%q stays stored, and the rollout to %s is %s: %s", bad, g.name, r.status.state, r.status.reason)
 	}
 }
 

@@ -325,8 +325,8 @@ func simulateChurn(sim *simulation) {
 // isHeldUp reports whether the rollout gets paused with the name of an instance that may hold it up.
 func (s simScript) isHeldUp() bool {
 	isHeld := func() bool {
-		return s.leader != nil && s.leader.state == rolloutPaused && slices.ContainsFunc(s.instances, func(in *simInstance) bool {
-			return strings.HasPrefix(s.leader.reason, in.name+" ") && s.mayHoldUp(in)
+		return s.leader != nil && s.leader.status.state == rolloutPaused && slices.ContainsFunc(s.instances, func(in *simInstance) bool {
+			return strings.HasPrefix(s.leader.status.reason, in.name+" ") && s.mayHoldUp(in)
 		})
 	}
 	s.advance(2*time.Minute, isHeld)
@@ -578,8 +578,8 @@ func (s *simulation) checkDown(g *simGroup) {
 	if !g.isCrashing || s.now-g.crashedAt > groupMemory {
 		return
 	}
-	if !r.isListed(false, false) || r.state == rolloutComplete || !r.isInOutage() {
-		s.violatef("%s keeps crashing, but is %s (listed: %t)", g.name, r.state, r.isListed(false, false))
+	if !r.isListed(false, false) || r.status.state == rolloutComplete || !r.isInOutage() {
+		s.violatef("%s keeps crashing, but is %s (listed: %t)", g.name, r.status.state, r.isListed(false, false))
 	}
 	if s.now-g.crashedAt > crashMemory {
 		return

@@ -385,8 +385,8 @@ func TestSyncRollingPendingPods(t *testing.T) {
 		w.capacity = 1
 		w.write(shopLayer, "A", "2")
 		w.spend(3 * time.Minute)
-		if w.leader.state != rolloutInProgress || w.rollbacks > 0 {
-			t.Errorf("the rollout is %s after %d rollbacks, with one pod of four", w.leader.state, w.rollbacks)
+		if w.leader.status.state != rolloutInProgress || w.rollbacks > 0 {
+			t.Errorf("the rollout is %s after %d rollbacks, with one pod of four", w.leader.status.state, w.rollbacks)
 		}
 	})
 
@@ -793,10 +793,10 @@ func (s *syncSchedule) checkEnd() {
 		return
 	}
 	s.warmUp = 0
-	isKept := func(g *groupWorld) bool { return g.leader.state == rolloutPaused && s.isBad(g.dataOf(g.stored)) }
+	isKept := func(g *groupWorld) bool { return g.leader.status.state == rolloutPaused && s.isBad(g.dataOf(g.stored)) }
 	isExcused := func() bool { return s.wasDown && slices.ContainsFunc(s.all, isKept) }
 	isOpen := func(g *groupWorld) bool {
-		isComplete := g.leader.state == rolloutComplete && g.leader.Target.is(g.stored)
+		isComplete := g.leader.status.state == rolloutComplete && g.leader.Target.is(g.stored)
 		return !isComplete || g.reader.object.status.state != stateRunning
 	}
 	s.await("the end of the rollouts", func() bool { return isExcused() || !slices.ContainsFunc(s.all, isOpen) })

@@ -236,14 +236,14 @@ func (w *groupWorld) await(what string, holds func() bool) {
 	for deadline := time.Now().Add(15 * time.Minute); !holds(); w.step() {
 		if time.Now().After(deadline) {
 			w.t.Fatalf("never got %s; the rollout is %s (%s), the object has %+v, and the pods have %q",
-				what, w.leader.state, w.leader.reason, w.member.status, w.values(""))
+				what, w.leader.status.state, w.leader.status.reason, w.member.status, w.values(""))
 		}
 	}
 }
 
 func (w *groupWorld) waitFor(state rolloutState) {
 	w.t.Helper()
-	w.await(string(state), func() bool { return w.leader.state == state && w.leader.Target.is(w.stored) })
+	w.await(string(state), func() bool { return w.leader.status.state == state && w.leader.Target.is(w.stored) })
 }
 
 // wantEverywhere checks that the first object and every container of a workload have some data. The
