@@ -10,6 +10,20 @@ import (
 	"time"
 )
 
+// changeBesideBystander begins the rollout of revision 3, which b gets without a turn. b has been
+// failing since before its turn for revision 2.
+func (r *rig) changeBesideBystander() {
+	r.ail("b")
+	r.change()
+	r.complete("a")
+	r.run(ownFaultPeriod)
+	r.take("b")
+	r.ail("b")
+	r.member("b").OnTrial = false
+	r.change()
+	r.relabel("b")
+}
+
 // outageTests are played like decisionTests.
 var outageTests = []decisionTest{
 	{"a group is down from the crash of its last instance until one has a verdict", "ab", func(r *rig) {
@@ -110,6 +124,21 @@ var outageTests = []decisionTest{
 			r.check(!r.IsDown && r.transition().outageRecord == outageRecord{}, "no outage")
 			r.leave(name, exitFailed)
 		}
+	}},
+	{"a failing member that has not tried a change does not excuse it", "ab", func(r *rig) {
+		r.changeBesideBystander()
+		r.take("a")
+		r.giveUp("a", trialUnclear, healthFailing)
+		r.want("canary paused: suspect excused")
+		r.check(r.outcome(0, 3, 0) == changePending, "a rollback when -wait expires")
+	}},
+	{"a failing member that has not tried a change does not count against it", "ab", func(r *rig) {
+		r.changeBesideBystander()
+		r.ail("a")
+		r.take("a")
+		r.ail("a")
+		r.want("canary paused: suspect excused")
+		r.check(r.outcome(0, 3, 0) == changeInconclusive, "no reason for a rollback")
 	}},
 	{"the crash of the last instance, which was failing before its turn, is no loss", "a", func(r *rig) {
 		r.ail("a")
