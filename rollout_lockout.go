@@ -1,6 +1,6 @@
 // This file decides when a group is locked out: its instances can no longer check in, but may still
-// run old settings. Revoking an API key retires a service, so that only causes warnings. Nobody has
-// chosen an expiry, so that also fails -wait for each change that the group lacks.
+// run old settings. Revoking an API key retires a service, so that only causes warnings. An expiry
+// is not deliberate, so it also fails -wait for each change that the group lacks.
 
 package main
 
@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// A groupCredential describes what has admitted the last check-in of a group. A renewal causes no
+// A groupCredential describes what authenticated the last check-in of a group. A renewal causes no
 // write, so the stored one may be outdated.
 type groupCredential struct {
 	KeyIDs   []string `json:"apiKeys"`
@@ -25,7 +25,7 @@ func (c groupCredential) isPastExpiry() bool {
 	return !c.NotAfter.IsZero() && time.Now().After(c.NotAfter)
 }
 
-// noteCredential takes in the caller of a check-in, and the API keys that give it its permissions.
+// noteCredential records the caller of a check-in, and the API keys that give it its permissions.
 func (g *trackedGroup) noteCredential(who caller) {
 	g.isUnheard = false
 	g.credential = groupCredential{NotAfter: who.notAfter}
@@ -48,7 +48,7 @@ func (g *trackedGroup) expiresSoonerThanStored() bool {
 	return stored.IsZero() || g.credential.NotAfter.Before(stored)
 }
 
-// inheritCredential takes in the credential that an earlier leader has stored.
+// inheritCredential adopts the credential that an earlier leader has stored.
 func (g *trackedGroup) inheritCredential(stored groupCredential) {
 	g.credential = stored
 	g.storedCredential = stored
@@ -108,7 +108,7 @@ func (g *trackedGroup) noteExpiry() {
 		for _, m := range g.members {
 			all = append(all, m.passed.at(layer), m.Running.at(layer))
 		}
-		if all != nil { // a new leader does not know
+		if all != nil { // a new leader may know no member
 			oldest[layer] = slices.Min(all)
 		}
 	}

@@ -1,9 +1,10 @@
 // This file tells an outage from a service that was stopped on purpose. A group is down from the
-// crash of its last instance until one has a lasting verdict or ends without a failure, or the leader forgets
-// the group. A down group is listed, and raises an alert.
+// crash of its last instance until one has a lasting verdict or ends without a failure, or the
+// leader forgets the group. A down group is listed, and raises an alert.
 //
-// For crashMemory after each crash, the leader also expects another start. The group then holds -wait,
-// takes no write directly, and can refuse an override. Like rollout.go, this file does no I/O.
+// For crashMemory after each crash, the leader also expects another start. During that time the
+// group keeps -wait waiting, does not skip rollouts as other empty groups do, and can refuse an
+// override. Like rollout.go, this file does no I/O.
 
 package main
 
@@ -19,17 +20,17 @@ const crashMemory = 2 * time.Minute
 type outageRecord struct {
 	IsDown       bool   `json:"down,omitzero"`
 	IsRestarting bool   `json:"restarting,omitzero"` // the last crash is within crashMemory
-	Crashed      string `json:"crashed,omitzero"`    // the name of that instance
+	Crashed      string `json:"crashed,omitzero"`    // the name of the instance that crashed last
 
-	// Proof is for how many milliseconds a new instance must run after its verdict to count as up. It is 0
-	// unless instances keep crashing after theirs, as when they take long to give up on a database.
+	// Proof is for how many milliseconds a new instance must run after its verdict to count as up.
+	// It is 0 unless instances keep crashing after a verdict, as after a long database timeout.
 	Proof int64 `json:"proof,omitzero"`
 }
 
-// noteOutage takes in a check-in that update has just seen.
+// noteOutage begins or ends an outage after a check-in. Call it after update.
 func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 	switch {
-	case in.Exit == exitCrashed && in.Failed == nil: // an older supervisor does not tell how
+	case in.Exit == exitCrashed && in.Failed == nil: // an older supervisor omits Failed
 	case in.Exit == exitCrashed && *in.Failed:
 		g.noteCrash(m, now)
 	case in.Exit != "":
@@ -46,11 +47,12 @@ func (g *rolloutGroup) noteOutage(m *groupMember, in checkIn, now time.Time) {
 	}
 }
 
-// noteCrash makes the group down if no other member is up. A group that has never passed anything must
-// crash twice, because once is often a mistyped command. A member that is still starting is not up.
+// noteCrash makes the group down if no other member is up. A group that has never passed anything
+// must crash twice, because once is often a mistyped command. A member that is still starting is
+// not up.
 //
 // If members keep crashing within a minute of their verdict, and at most crashMemory apart, the
-// next must outlive them by half to end the outage.
+// next must stay up 1.5 times as long to end the outage.
 func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
 	isFirst := g.crashedAt.IsZero() && !g.IsDown
 	if now.Sub(g.crashedAt) > crashMemory {
@@ -73,10 +75,10 @@ func (g *rolloutGroup) noteCrash(m *groupMember, now time.Time) {
 	g.Crashed = m.name
 }
 
-// isUp reports whether a member has had a verdict, and is at most restarting with other settings.
+// isUp reports whether a member has had a lasting verdict and has not exited. It may be restarting.
 func isUp(m *groupMember) bool { return m.exit == "" && m.hasStarted }
 
-// inheritedCrash returns when a new leader takes the last crash to have been: at its own start, or never.
+// inheritedCrash returns a new leader's crashedAt: now if the group is restarting, or else zero.
 func (r outageRecord) inheritedCrash(now time.Time) time.Time {
 	if r.IsRestarting {
 		return now
@@ -84,7 +86,7 @@ func (r outageRecord) inheritedCrash(now time.Time) time.Time {
 	return time.Time{}
 }
 
-// expireCrash ends crashMemory.
+// expireCrash stops expecting a restart once crashMemory has passed since the last crash.
 func (g *rolloutGroup) expireCrash(now time.Time) {
 	if now.Sub(g.crashedAt) > crashMemory {
 		g.IsRestarting = false
@@ -100,7 +102,7 @@ func (g *rolloutGroup) isInOutage() bool {
 	return g.find(isOutOfService) != nil && g.find(isInService) == nil
 }
 
-// isInService reports whether a member is healthy, or was until an override and has had no verdict since.
+// isInService reports whether a member is healthy, or was before an override that it is trying.
 func isInService(m *groupMember) bool {
 	isTakingOverride := m.Health == healthTrying && m.Forced
 	if isTakingOverride {
@@ -109,8 +111,8 @@ func isInService(m *groupMember) bool {
 	return isHealthy(m)
 }
 
-// isOutOfService reports whether a member is failing, or was until a turn or an override and has had no
-// verdict since.
+// isOutOfService reports whether a member is failing, or was until a turn or an override and has
+// had no verdict since.
 func isOutOfService(m *groupMember) bool {
 	if m.Serving { // an object counts only while one of its workloads has no ready pod
 		return false

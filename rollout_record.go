@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// revisions identify settings. They hold the revision of each layer, or 0 for one that is deleted or
-// pinned to the past. A restore can lower them, so decisions compare them only for equality.
+// revisions identify settings. They hold the revision of each layer, or 0 for one that is deleted
+// or pinned to the past. A restore can lower them, so decisions compare them only for equality.
 type revisions []uint64
 
 func (r revisions) is(other revisions) bool { return r != nil && slices.Equal(r, other) }
@@ -32,7 +32,7 @@ func (r revisions) or(other revisions) revisions {
 	return merged
 }
 
-// A groupRecord is the state of a group that its instances cannot tell. Only the leader writes it,
+// A groupRecord is the state of a group that check-ins cannot rebuild. Only the leader writes it,
 // and rollout_store.go keeps it for the next one. Its times are in Unix milliseconds.
 type groupRecord struct {
 	settingsRecord
@@ -46,70 +46,73 @@ type groupRecord struct {
 // A settingsRecord holds the settings that a group has passed, and those that it is trying.
 type settingsRecord struct {
 	Good     revisions `json:"good,omitzero"`     // what the group passed last
-	GoodAt   uint64    `json:"goodAt,omitzero"`   // the last store revision at which Good was current
+	GoodAt   uint64    `json:"goodAt,omitzero"`   // the last store revision with Good current
 	Target   revisions `json:"target,omitzero"`   // what it is rolling out; Good if nothing
-	TargetAt uint64    `json:"targetAt,omitzero"` // like GoodAt
+	TargetAt uint64    `json:"targetAt,omitzero"` // the same for Target
 
-	// Former is what an empty group had passed before it took a write directly, until it has Good
-	// again. Its new members return to that if they fail.
+	// Former is the previous Good of a group that skipped a rollout because it was empty; see
+	// admit. New members fall back to it until the group has Good again.
 	Former   revisions `json:"former,omitzero"`
-	FormerAt uint64    `json:"formerAt,omitzero"` // like GoodAt
+	FormerAt uint64    `json:"formerAt,omitzero"` // GoodAt for Former
 }
 
 // A progressRecord holds how far the rollout of Target has got.
 type progressRecord struct {
 	Phase     rolloutPhase `json:"phase,omitzero"`
-	BeganAt   int64        `json:"beganAt,omitzero"`      // the rollout waits for no instance that has started since
-	Retargets int          `json:"replacements,omitzero"` // how often Target has changed since the group was settled
+	BeganAt   int64        `json:"beganAt,omitzero"`      // when the rollout began
+	Retargets int          `json:"replacements,omitzero"` // Targets superseded since it settled
 
-	Canary string `json:"canary,omitzero"` // the ID of the instance that goes first; while widening, of the last to get a turn
-	AtRisk string `json:"atRisk,omitzero"` // its name, from the grant of its turn until it has passed
-	TurnAt int64  `json:"turnAt,omitzero"` // of the last turn or loss; see isReplacement
+	Canary string `json:"canary,omitzero"` // who goes first, by ID; while widening, who went last
+	AtRisk string `json:"atRisk,omitzero"` // the canary's name, from its turn until it has passed
+	TurnAt int64  `json:"turnAt,omitzero"` // the time of the last turn or loss; see isReplacement
 
-	// StalledMinutes counts from progressAt until the deadline has passed. Like SilentMinutes, it runs only
-	// under a leader, and advances in steps, because each costs a write. A change of leader
-	// therefore adds up to a minute to the deadline, and up to ten to groupMemory.
+	// StalledMinutes is the time since progressAt, capped just past the deadline. Like
+	// SilentMinutes, it advances only under a leader, and in steps, because each costs a write. A
+	// change of leader adds up to a minute to the deadline, and up to ten to groupMemory.
 	StalledMinutes int `json:"stalledMinutes,omitzero"`
 }
 
 // A blameRecord holds what counts against a change, and what the leader has done about it.
 type blameRecord struct {
-	Stops   int            `json:"stops,omitzero"`   // of first instances that Target may have made unhealthy
-	Losses  int            `json:"losses,omitzero"`  // of instances in their turn, since a first one passed
-	Failure rolloutFailure `json:"failure,omitzero"` // the latest, even if it is over
-	Culprit revisions      `json:"culprit,omitzero"` // the first Target that failed, until one of its keys changes
+	Stops   int            `json:"stops,omitzero"`   // canaries stopped mid-turn; see countStop
+	Losses  int            `json:"losses,omitzero"`  // members lost since a canary last passed
+	Failure rolloutFailure `json:"failure,omitzero"` // the latest failure, even if it is over
+	Culprit revisions      `json:"culprit,omitzero"` // the first failed Target, until corrected
 
-	// IsCulpritKept reports that the rollback of Culprit had nothing to restore. Undoing later writes
-	// would not help.
+	// IsCulpritKept reports that the rollback of Culprit had nothing to restore. Undoing later
+	// writes would not help.
 	IsCulpritKept    bool `json:"culpritKept,omitzero"`
 	IsCulpritNoticed bool `json:"culpritNoticed,omitzero"` // see needsNotice
 
-	// SparingRollbacks counts those that have spared a layer since the group was settled.
+	// SparingRollbacks counts the rollbacks that spared a layer since the group was settled.
 	SparingRollbacks int `json:"sparingRollbacks,omitzero"`
 
-	LastRollback revisions `json:"lastRollback,omitzero"` // the leader's last in each layer; no decision depends on it
+	LastRollback revisions `json:"lastRollback,omitzero"` // its revision by layer; for reports
 }
 
-// An overrideRecord holds the effect of writes with ?now; see rollout_override.go.
+// An overrideRecord holds the effect of overrides, which are writes with ?now; see
+// rollout_override.go.
 type overrideRecord struct {
-	Override    uint64 `json:"override,omitzero"`  // the revision of the last one's audit event, until a rollout succeeds
-	IsOverruled bool   `json:"overruled,omitzero"` // one has not reached the group, which must not roll it back
-	Limited     []int  `json:"limited,omitzero"`   // the layers that -allow limits
+	// Override is the revision of the last override's audit event, until a rollout succeeds.
+	Override uint64 `json:"override,omitzero"`
+	// IsOverruled forbids a rollback, because the group gets an override as an ordinary rollout.
+	IsOverruled bool  `json:"overruled,omitzero"`
+	Limited     []int `json:"limited,omitzero"` // the layers that -allow limits
 
-	// IsOverrideCleared reports that the last one is not why the group is down: an instance has stayed up
-	// with it, or the group was down before.
+	// IsOverrideCleared reports that the last override is not why the group is down: an instance
+	// has stayed up with it, or the group was down before.
 	IsOverrideCleared bool `json:"overrideCleared,omitzero"`
 }
 
 // A presenceRecord holds what the leader knows of the members, also once they have gone.
 type presenceRecord struct {
 	Size           int   `json:"size,omitzero"`          // how many members a new leader expects
-	Trusted        []int `json:"trusted,omitzero"`       // the layers in which the last check-in had the role app or admin
-	IsLockedOut    bool  `json:"lockedOut,omitzero"`     // the credential of that check-in has lost its access
-	IsChangedEmpty bool  `json:"changedEmpty,omitzero"`  // a write has come since the last member left; see admit
-	SilentMinutes  int   `json:"silentMinutes,omitzero"` // since heardAt, in tens
+	Trusted        []int `json:"trusted,omitzero"`       // trustedLayers of the last check-in
+	IsLockedOut    bool  `json:"lockedOut,omitzero"`     // the group's credential has lost access
+	IsChangedEmpty bool  `json:"changedEmpty,omitzero"`  // a write came while empty; see admit
+	SilentMinutes  int   `json:"silentMinutes,omitzero"` // time since heardAt, in steps of ten
 
-	// StoppedAt is the store revision of the last check-in, if that was the orderly stop of the last member.
+	// StoppedAt is the store revision at the last member's orderly stop. A check-in clears it.
 	StoppedAt uint64 `json:"stoppedAt,omitzero"`
 
 	// ExpiredWith is what every member had passed, if the group is locked out by an expiry.
@@ -121,10 +124,10 @@ type rolloutPhase string
 
 const (
 	rolloutSettled  rolloutPhase = ""         // Target is Good, and members that lack it catch up
-	rolloutCanary   rolloutPhase = "canary"   // one member tries it
-	rolloutWidening rolloutPhase = "widening" // that one has passed, and the others follow
-	rolloutLost     rolloutPhase = "lost"     // a member has gone during its turn, and only its replacement may try
-	rolloutRejected rolloutPhase = "rejected" // nobody else gets it
+	rolloutCanary   rolloutPhase = "canary"   // one member tries Target
+	rolloutWidening rolloutPhase = "widening" // the canary has passed, and the others follow
+	rolloutLost     rolloutPhase = "lost"     // a member is lost, and only a replacement may try
+	rolloutRejected rolloutPhase = "rejected" // no further member gets Target
 )
 
 // isOpen reports whether the group has yet to pass Target.
@@ -137,8 +140,8 @@ func (r groupRecord) isStopped() bool { return r.StoppedAt != 0 }
 // isFirstTurn reports whether only one member may have Target.
 func (r groupRecord) isFirstTurn() bool { return r.Phase == rolloutCanary || r.Phase == rolloutLost }
 
-// takesWriteDirectly reports whether the next instance would start with the latest settings. That lets
-// "stop, change, start" work, unless a change has failed or the instances are crashing.
+// takesWriteDirectly reports whether the next instance would start with the latest settings. That
+// lets "stop, change, start" work, unless a change has failed or the instances are crashing.
 func (r groupRecord) takesWriteDirectly() bool {
 	hasTrouble := r.Culprit != nil || r.IsRestarting
 	return r.IsChangedEmpty && !hasTrouble
@@ -162,18 +165,18 @@ func (r *groupRecord) hasBlamelessLoss() bool { return r.Losses > 0 && r.Culprit
 
 // A rolloutFailure describes a rejection or a loss.
 type rolloutFailure struct {
-	Rejected revisions `json:"rejected,omitzero"` // nil for a first loss
-	Passed   revisions `json:"passed,omitzero"`   // Good at that time, which the rejection does not concern
-	ID       string    `json:"id,omitzero"`       // of the instance
+	Rejected revisions `json:"rejected,omitzero"` // the rejected Target; nil for a first loss
+	Passed   revisions `json:"passed,omitzero"`   // Good at the time of the rejection
+	ID       string    `json:"id,omitzero"`       // the instance that failed
 	Reason   string    `json:"reason"`
 	Details  []string  `json:"details,omitzero"`
 
 	RollbackDue  bool      `json:"rollbackDue,omitzero"`
-	ReadOnly     []int     `json:"readOnly,omitzero"` // the written layers in which the instance lacks the role app
-	IsBegun      bool      `json:"begun,omitzero"`    // so it must be finished
-	Spared       []int     `json:"spared,omitzero"`   // the layers that it leaves for another try; see chooseSpared
+	ReadOnly     []int     `json:"readOnly,omitzero"` // changed layers where it lacks the role app
+	IsBegun      bool      `json:"begun,omitzero"`    // the rollback has begun, and must finish
+	Spared       []int     `json:"spared,omitzero"`   // layers not rolled back; see chooseSpared
 	RolledBackIn revisions `json:"rolledBackIn,omitzero"`
-	Kept         string    `json:"kept,omitzero"` // why it was not rolled back
+	Kept         string    `json:"kept,omitzero"` // why the change was not rolled back
 }
 
 // A memberState is where a member stands with Target; see the table in rollout.go. Each is one bit,
@@ -202,15 +205,15 @@ type groupMember struct {
 	seq                uint64
 	startedAt, heardAt time.Time
 	exit               exitState
-	roles              []role // of its API key, by layer; see caller.rolesIn
-	limited            []int  // see checkIn
-	takesOverrides     bool   // likewise
+	roles              []role // its API key's role in each layer; see caller.rolesIn
+	limited            []int  // the layers that its -allow limits
+	takesOverrides     bool   // its supervisor supports ?now
 
 	state      memberState // as of the last decision
 	hasStarted bool        // it has had a lasting verdict, with any settings
-	judgedAt   int64       // its uptime at the first verdict on its current process; 0 before that
-	judgedFor  int64       // how many milliseconds a process has last run from then; 0 if none has
-	hasPassed  bool        // with Target, since its last turn
+	judgedAt   int64       // its uptime at its current process's first verdict; 0 before that
+	judgedFor  int64       // milliseconds that its last judged process ran after judgedAt, or 0
+	hasPassed  bool        // it has been healthy with Target since its last turn
 	passed     revisions   // what it was last healthy with
 	isOffered  bool        // its next check-in gets a turn
 	isRemoved  bool        // it is remembered only to ignore its late check-ins

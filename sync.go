@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	syncQuietPeriod = time.Second            // how long the settings must stay the same before sync acts
-	syncGatherDelay = 100 * time.Millisecond // lets one change reach all objects, so that it costs one restart
+	syncQuietPeriod = time.Second            // time without a change before sync acts
+	syncGatherDelay = 100 * time.Millisecond // gathers all objects of a change into one restart
 	syncRolloutPoll = time.Second            // between passes at the start of a rollout
 	syncIdlePoll    = 10 * time.Second       // between other passes, and the longest backoff
 )
@@ -43,9 +43,9 @@ type syncer struct {
 	grants  chan objectGrant
 	rolling bool
 
-	objects   []*syncedObject   // those whose settings have been read
-	workloads []*syncedWorkload // those that use any of them
-	pods      []*syncedPod      // likewise
+	objects   []*syncedObject   // the objects whose settings have been read
+	workloads []*syncedWorkload // the workloads that use any of the objects
+	pods      []*syncedPod      // the pods that use any of the objects
 	listed    time.Time         // when pods was read, on the API server's clock
 
 	acted   time.Time     // when sync started, or last wrote an object or restarted a workload
@@ -266,7 +266,7 @@ func (p *syncPass) finish(ctx context.Context, o *syncedObject) {
 }
 
 // statusAfter logs the error of a request, and returns the status of an object that depends on it.
-// After a transient error, that is unchanged.
+// After a transient error, it returns unchanged.
 func (p *syncPass) statusAfter(ctx context.Context, err error, unchanged syncStatus) syncStatus {
 	response, isResponse := errors.AsType[*kubeError](err)
 	switch {
@@ -285,7 +285,7 @@ func (p *syncPass) statusAfter(ctx context.Context, err error, unchanged syncSta
 
 // A syncLog is the log of sync. It is safe for concurrent use.
 type syncLog struct {
-	printf func(format string, args ...any) // for events
+	printf func(format string, args ...any) // logs an event, even if it repeats
 
 	mu   sync.Mutex           // protects seen
 	seen map[string]time.Time // when each recent problem last occurred

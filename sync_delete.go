@@ -41,12 +41,12 @@ func (p *syncPass) evict(ctx context.Context, o *syncedObject) {
 // update.
 func (w *syncedWorkload) keepsReadyPods(o *syncedObject) bool {
 	mayHoldQuorum := w.kind == kubeStatefulSet
-	mayCrash := o.member.hasCrashed || o.member.isResumed // a new process cannot tell
+	mayCrash := o.member.hasCrashed || o.member.isResumed // an earlier process may have seen one
 	if mayHoldQuorum || mayCrash {
 		return true
 	}
 	for other := range w.applied {
-		if other.member.status.OnTrial { // withdrawTurns has left it, and every new pod gets that change
+		if other.member.status.OnTrial { // every new pod would get that unproven change too
 			return true
 		}
 	}
@@ -68,7 +68,7 @@ func (p *syncPass) noteDeleteError(ctx context.Context, o *syncedObject, err err
 // data. That happens once, because their replacements cannot read the rejected data.
 //
 // A restore alone does not show that the change is bad, and the pod may be a database that is
-// merely slow. So the pod must have failed itself, unless it surely has a change that is at fault.
+// merely slow. So a pod is deleted only if it has failed, or certainly has data that is at fault.
 func (p *syncPass) deleteRejected(ctx context.Context, o *syncedObject) {
 	for _, pod := range p.blockingPods(o) {
 		w := pod.owner

@@ -1,6 +1,6 @@
 // This file implements "confman sync -rolling": each object checks in with the leader as a group of
-// one. It takes only the settings that the leader gives it, so the leader's rules for a rollback and for
-// -now apply unchanged. sync_health.go turns the state of its pods into that of an instance.
+// one. It takes only the settings that the leader gives it, so the leader's rules for a rollback
+// and for -now apply unchanged. sync_health.go derives an instance's status from its pods.
 
 package main
 
@@ -16,43 +16,43 @@ import (
 // A syncMember is what the goroutine of follow knows of an object's group.
 type syncMember struct {
 	link   *groupLink
-	status instanceStatus // as last published
+	status instanceStatus // the status that was last published
 
-	latest  revisions // as stored
-	taken   revisions // what the object has been given
-	isTurn  bool      // it has taken that in a turn
+	latest  revisions // the newest settings on the server
+	taken   revisions // the settings that the object has been given
+	isTurn  bool      // the object got taken in a turn
 	skipped revisions // a turn that it has refused; see repeatsRejection
 
-	// wasHealthy reports that the object has been healthy with taken. The leader may then have made that
-	// good, and an override can overtake the news.
+	// wasHealthy reports that the object has been healthy with taken. The leader may then have made
+	// taken good, and an override can arrive before the response that reports it.
 	wasHealthy bool
 
-	// isCatchingUp reports that taken was already good when the object got it. If the object rejects
-	// that, no rollback follows, so it lags until the next change.
+	// isCatchingUp reports that taken was already good when the object got it. If the object
+	// rejects that, no rollback follows, so it lags until the next change.
 	isCatchingUp bool
 
-	// What the object returns to.
-	passed     revisions // nil if the group has passed nothing
-	goodLayers layers    // nil if this process has not had them
-	goodData   kubeData  // nil if it may not work
+	// The last good settings, which the object returns to after a failure.
+	passed     revisions // their revisions; nil if the group has passed nothing
+	goodLayers layers    // their values; nil if this process has not had them
+	goodData   kubeData  // their rendered data; nil if it may not work
 
 	// The last override.
 	forcedAt     time.Time
-	isResumed    bool   // it is older than this process
-	hasCrashed   bool   // it includes a value of an earlier one, which the pods have refused
+	isResumed    bool   // the override is older than this process
+	hasCrashed   bool   // the override keeps a value that a restore has removed
 	evictRefusal string // why Kubernetes did not delete a pod in the last pass
 }
 
 // uptime returns a time for instanceStatus, in which 0 means never.
 func (m *syncMember) uptime() int64 { return max(time.Since(m.link.started).Milliseconds(), 1) }
 
-// A grantReader is what the goroutine of feed knows of an object's group. It reads settings, so that
-// follow never waits for Confman.
+// A grantReader is what the goroutine of feed knows of an object's group. It reads settings, so
+// that follow never waits for Confman.
 type grantReader struct {
 	object   *syncedObject
 	link     *groupLink
 	stored   instance // only holds the latest settings
-	override uint64   // the last one that has been passed on
+	override uint64   // the last override that was passed to follow
 }
 
 // An objectGrant is a response of the leader, with the settings that it tells an object to take.
@@ -64,7 +64,7 @@ type objectGrant struct {
 	latest     revisions
 }
 
-// newGrantReader makes an object, which has its latest settings and its watcher, a member of a group.
+// newGrantReader makes an object a group member. It must have its latest settings and its watcher.
 func newGrantReader(o *syncedObject, kubeNamespace string) *grantReader {
 	command := o.object.String() + "@" + kubeNamespace
 	o.watcher.id = rollingIDPrefix + groupPrefix(command, o.refs) + rand.Text()
@@ -84,7 +84,7 @@ func (r *grantReader) read(want revisions, at uint64) (labelledLayers, error) {
 	return labelledLayers{ls, want}, err
 }
 
-// join makes the object start with its group's last good settings, if there are any that it can hold.
+// join makes the object start with its group's last good settings, if those exist and are valid.
 func (r *grantReader) join(ctx context.Context) error {
 	record, err := r.link.join(ctx)
 	if err != nil {
@@ -104,7 +104,7 @@ func (r *grantReader) join(ctx context.Context) error {
 	return nil
 }
 
-// startWithGood replaces the settings that an object starts with, and reports whether they are valid.
+// startWithGood replaces an object's initial settings with good, and reports whether good is valid.
 func (o *syncedObject) startWithGood(good labelledLayers, record groupView) bool {
 	data, err := o.render(good.layers)
 	if err != nil {
@@ -144,15 +144,15 @@ func (r *grantReader) start(ctx context.Context) {
 	r.link.start(ctx)
 }
 
-// receive takes in a change, which the object gets only in its turn.
+// receive records a change, which the object gets only in its turn.
 func (r *grantReader) receive(change layerChange) {
 	r.stored.latest[change.index] = change.layer
 	nudge(r.link.wake)
 	close(change.done)
 }
 
-// next takes the leader's response, and reads the settings that it calls for. After an error, the grant
-// is still valid, and the next check-in tries again.
+// next takes the leader's response, and reads the settings that it calls for. After an error, the
+// grant is still valid, and the next check-in tries again.
 func (r *grantReader) next() (objectGrant, error) {
 	grant := objectGrant{object: r.object, latest: r.latest()}
 	response := r.link.takeResponse()
@@ -220,12 +220,10 @@ func (s *syncer) take(grant objectGrant) {
 	s.publish(o, grant.Turn)
 }
 
-// notePassed makes the object's data what it returns to, once that is good and has had a verdict.
+// notePassed makes the object's data its fallback, once that data is good and has had a verdict.
 func (o *syncedObject) notePassed(good revisions) {
 	m := o.member
-	holdsGood := good.is(m.taken) && !o.isWithheld()
-	hasVerdict := m.status.Health != healthTrying
-	if holdsGood && hasVerdict {
+	if good.is(m.taken) && !o.isWithheld() && m.status.Health != healthTrying {
 		m.passed = m.taken
 		m.goodLayers = slices.Clone(o.latest)
 		m.goodData = o.data
@@ -242,8 +240,9 @@ func (o *syncedObject) keepsRejectedValue() bool {
 	return slices.ContainsFunc(changedNames(o.data, o.change.data), isKept)
 }
 
-// withdrawTurns returns the other objects of an object's workloads to their last good settings, or every
-// pod that an override replaces would get their changes too. The leader offers those turns again.
+// withdrawTurns returns the other objects of an object's workloads to their last good settings, or
+// every pod that an override replaces would get their changes too. The leader offers those turns
+// again.
 func (s *syncer) withdrawTurns(o *syncedObject) {
 	for _, w := range s.workloadsOf(o) {
 		for other := range w.applied {
@@ -264,8 +263,9 @@ func (s *syncer) withdrawTurns(o *syncedObject) {
 	}
 }
 
-// awaitsOverride reports whether a turn must wait, because it would reach every pod that a workload of the
-// object is starting for an override. A later write may be the repair, so it waits only for the verdict.
+// awaitsOverride reports whether a turn must wait, because it would reach every pod that a workload
+// of the object is starting for an override. A write that is newer than the override may be the
+// repair, so its turn waits only for the override's verdict.
 func (s *syncer) awaitsOverride(o *syncedObject, turn revisions) bool {
 	for _, w := range s.workloadsOf(o) {
 		for other := range w.applied {
@@ -273,11 +273,7 @@ func (s *syncer) awaitsOverride(o *syncedObject, turn revisions) bool {
 			if status.Forced { // the override has no verdict yet
 				return true
 			}
-			if !w.isStartingFor(other) {
-				continue
-			}
-			isEarlierWrite := slices.Max(turn) < status.Override
-			if isEarlierWrite {
+			if w.isStartingFor(other) && slices.Max(turn) < status.Override {
 				return true
 			}
 		}
@@ -299,9 +295,9 @@ func (w *syncedWorkload) isUndecidedOn(o *syncedObject) bool {
 	return w.trial.has(o) && w.trial.failure == ""
 }
 
-// prepareTrials lets the trial of a turn restore data, although an open one may have begun while the
-// workload was unhealthy. If that is only about the last good settings, the turn gets a trial of its own.
-// If its pods are still starting for an override, they are presumed healthy; see syncer.acquit.
+// prepareTrials ensures that a failed turn can restore data, even if the open trial began while the
+// workload was unhealthy. If that trial covers only good settings, the turn gets a new trial. Pods
+// that are still starting for an override are presumed healthy; see syncer.acquit.
 func (s *syncer) prepareTrials(o *syncedObject) {
 	for _, w := range s.workloadsOf(o) {
 		if w.trial == nil {
@@ -339,7 +335,7 @@ func (s *syncer) give(o *syncedObject, settings labelledLayers) {
 	m.status.WasFailing = m.status.Health == healthFailing
 	m.status.TurnAt = max(m.uptime(), m.status.TurnAt+1)
 
-	// The turns of several objects come a little apart, and must cost a workload one restart.
+	// The turns of several objects come a little apart, but must restart a workload only once.
 	o.due = time.Now().Add(syncQuietPeriod)
 	for _, other := range s.objects {
 		if other.isPending() {
@@ -348,7 +344,7 @@ func (s *syncer) give(o *syncedObject, settings labelledLayers) {
 	}
 }
 
-// repeatsRejection reports whether an override has begun the rollout of a rejected change again. That
+// repeatsRejection reports whether an override has restarted the rollout of a rejected change. That
 // would cost "confman run" one instance, but an object gives its data to every pod that starts.
 func (r groupView) repeatsRejection() bool {
 	for i, revision := range r.Target {
@@ -359,16 +355,15 @@ func (r groupView) repeatsRejection() bool {
 	return r.Override != 0 && !r.Target.is(r.Good)
 }
 
-// endOverride returns an object to ordinary rollouts, once an override has reached all its pods. One that
-// an earlier process has delivered waits for no pod that is pending.
+// endOverride returns an object to ordinary rollouts, once an override has reached all its pods. If
+// an earlier process delivered the override, pending pods do not delay this.
 func (s *syncer) endOverride(o *syncedObject) {
 	isOnTrial := slices.ContainsFunc(s.workloads, func(w *syncedWorkload) bool { return w.trial.has(o) })
 	if isOnTrial || o.isPending() {
 		return
 	}
 	isDelivered, _ := s.deliveryOf(o)
-	holdsResumedOverride := o.member.isResumed && !o.isWithheld()
-	wasDelivered := holdsResumedOverride && !s.hasStalePods(o)
+	wasDelivered := o.member.isResumed && !o.isWithheld() && !s.hasStalePods(o)
 	if isDelivered || wasDelivered {
 		o.isForced = false
 	}

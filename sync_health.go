@@ -1,5 +1,5 @@
-// This file tells the leader how an object of "confman sync -rolling" fares, in the terms of an instance
-// of "confman run".
+// This file tells the leader how an object of "confman sync -rolling" fares, in the terms of an
+// instance of "confman run".
 
 package main
 
@@ -13,8 +13,7 @@ import (
 // syncProbation makes the leader's deadline twice the default one of a Deployment.
 const syncProbation = 2 * defaultProgressDeadline / deadlineProbations
 
-// restartGrace is how long a workload may have no ready pod during a trial, before sync reports
-// that.
+// restartGrace is how long a workload on trial may have no ready pod before sync reports it.
 const restartGrace = 10 * time.Second
 
 // publish reports the state of an object. See groupLink.publish for endsTurn.
@@ -70,13 +69,13 @@ func (s *syncer) isUnchecked(o *syncedObject) bool {
 	return o.isForced && slices.ContainsFunc(s.workloadsOf(o), cannotTry)
 }
 
-// isWithheld reports whether the object holds other data than that of the settings it has been given.
+// isWithheld reports whether the object's latest settings are invalid, refused or rejected.
 func (o *syncedObject) isWithheld() bool {
 	return o.failures != nil || o.change.refused != "" || o.change.rejected != ""
 }
 
-// noteWithheld amends the status of an object that withholds its settings. As an instance, it has
-// failed with them, and has returned to the last good ones if there are any.
+// noteWithheld amends the status of an object that withholds its settings. The leader sees an
+// instance that has failed with them, and has returned to the last good ones if there are any.
 func (s *syncer) noteWithheld(o *syncedObject, status *instanceStatus) {
 	m := o.member
 	status.Reason = cmp.Or(o.change.refused, o.change.rejected)
@@ -95,8 +94,7 @@ func (s *syncer) noteWithheld(o *syncedObject, status *instanceStatus) {
 	for _, failure := range o.failures {
 		status.Details = append(status.Details, singleLine(failure, 200))
 	}
-	// After the rollback, sync no longer knows which data was rejected, so deleteRejected comes
-	// first.
+	// After the rollback, sync forgets which data was rejected, so deleteRejected goes first.
 	isConvicted := o.change.verdict.isAtFault() && s.blockingPods(o) == nil
 	switch {
 	case o.failures != nil || o.change.refused != "":
@@ -154,7 +152,7 @@ func (s *syncer) isTrying(o *syncedObject) bool {
 	case !m.passed.is(m.taken): // this includes the first rollout of a group
 		return true
 	}
-	// A change that came while the pods recover from the trial of an earlier process could not be undone.
+	// Wait while pods recover from an earlier process's trial: a new change could not be undone.
 	hasHadVerdict := m.status.Since != 0
 	isBroken := func(w *syncedWorkload) bool { return !w.isWorking() }
 	return !hasHadVerdict && slices.ContainsFunc(s.workloadsOf(o), isBroken)
@@ -171,8 +169,7 @@ func (s *syncer) obstacleToOverride(o *syncedObject) string {
 }
 
 // deliveryOf reports whether the started pods that sync can replace have stayed up with an object's
-// latest data, ready or not. It also returns what keeps those or any missing pods from that, if
-// anything does.
+// latest data, ready or not. It also returns any obstacle to that, or to starting missing pods.
 func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string) {
 	var failure string
 	if o.status.state == stateFailed {
@@ -200,7 +197,7 @@ func (s *syncer) deliveryOf(o *syncedObject) (isDelivered bool, obstacle string)
 	return isDelivered, cmp.Or(o.member.evictRefusal, obstacle)
 }
 
-// isOverdueWith reports whether the rollout of an object's override has made no progress for too long.
+// isOverdueWith reports whether the rollout of an object's override has stalled for too long.
 func (w *syncedWorkload) isOverdueWith(o *syncedObject) bool {
 	stalled := time.Since(o.member.forcedAt)
 	if w.trial != nil {
@@ -222,7 +219,7 @@ func (w *syncedWorkload) crashWith(o *syncedObject) string {
 }
 
 // hasStayedUp reports whether each started pod that a restart replaces has run an object's data for
-// -healthy, and there is one. It ignores ready pods that read none of the changed keys.
+// -healthy, and at least one has started. It ignores ready pods that read none of the changed keys.
 func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 	isUnproven := func(c *syncedContainer) bool { return !c.isUpFor(o.healthy) }
 	for _, p := range w.pods {
@@ -241,8 +238,7 @@ func (s *syncer) hasStayedUp(w *syncedWorkload, o *syncedObject) bool {
 	return !isUntried && !s.isDraining(w, o)
 }
 
-// lacksPods reports whether a pod has yet to be created, or one that the workload needs has yet to
-// start.
+// lacksPods reports whether a pod has yet to be created, or a required one has yet to start.
 func (w *syncedWorkload) lacksPods() bool {
 	if !w.canTry() {
 		return false

@@ -25,7 +25,7 @@ type syncedObject struct {
 	settingsState // failures are only for invalid settings, and fallbacks only for reports
 	watcher       *layerWatcher
 	member        *syncMember // nil without -rolling
-	isForced      bool        // its settings are from a write with -now, whose rollout has yet to end
+	isForced      bool        // its settings are from a write with -now that is still rolling out
 
 	due    time.Time  // when the latest settings will be accepted; zero if they have been
 	change dataChange // the newest valid settings
@@ -44,7 +44,7 @@ type dataChange struct {
 	refused  string // why it has not been admitted
 	rejected string // why earlier data has been restored
 
-	rejectedBy *syncedWorkload // whose pod has failed
+	rejectedBy *syncedWorkload // the workload whose pod has failed
 	verdict    dataVerdict
 }
 
@@ -53,8 +53,8 @@ type dataVerdict int
 
 const (
 	verdictNone           dataVerdict = iota
-	verdictAcquitted                  // they have failed with that too, so it is not restored again
-	verdictAtFault                    // they are healthy
+	verdictAcquitted                  // pods fail without the change too, so it stays
+	verdictAtFault                    // pods are healthy without the change
 	verdictJointlyAtFault             // likewise, but another object was restored too
 )
 
@@ -71,13 +71,12 @@ func newSyncedObject(spec syncSpec) *syncedObject {
 
 func (o *syncedObject) isPending() bool { return !o.due.IsZero() }
 
-// receive takes in the new settings of a layer.
+// receive records the new settings of a layer.
 func (o *syncedObject) receive(index int, l layer) {
 	o.setLatest(index, l)
 	data, err := o.render(o.latest)
 	wasAccepted := !o.isPending() && o.failures == nil
-	staysValid := wasAccepted && err == nil
-	if staysValid && maps.Equal(data, o.change.data) {
+	if wasAccepted && err == nil && maps.Equal(data, o.change.data) {
 		o.markCurrent()
 	} else {
 		o.due = time.Now().Add(syncQuietPeriod)
@@ -129,7 +128,7 @@ func (p *syncPass) read(ctx context.Context, o *syncedObject) bool {
 	}
 	o.stored = stored
 	o.history.note(stored, o.history.seen) // an edit may have come just after the last read
-	if o.data == nil || !p.owns(stored) {  // sync has no say yet, so any data is right
+	if o.data == nil || !p.owns(stored) {  // sync does not manage the data yet, so accept it
 		o.history.settle()
 	}
 	return true
@@ -140,7 +139,7 @@ func (s *syncer) owns(o kubeObject) bool {
 }
 
 // write makes an object hold its data, and reports whether its workloads can be brought up to date.
-// It sets the object's status, which they can then make worse.
+// It sets the object's status, which the workloads can then make worse.
 func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
 	if o.change.data == nil {
 		return false
@@ -155,7 +154,7 @@ func (p *syncPass) write(ctx context.Context, o *syncedObject) bool {
 	if o.noRestart {
 		status.state = stateNextStart
 	}
-	// Without the lists, a change cannot be checked. A creation or repair needs no check.
+	// Checking a change needs the lists of workloads and pods. A creation or repair needs no check.
 	isBlind := p.listErr != nil && !o.noRestart
 	if isBlind {
 		status = p.statusAfter(ctx, p.listErr, o.status)
@@ -253,8 +252,8 @@ func (p *syncPass) replace(ctx context.Context, o *syncedObject) (err error) {
 	return nil
 }
 
-// publicChanges names what differs between old and the object's data, without naming the fields of a
-// secret. With -env dotnet, a variable from before this process may be such a field.
+// publicChanges names what differs between old and the object's data, without naming the fields of
+// a secret. With -env dotnet, a variable from before this process may be such a field.
 func (o *syncedObject) publicChanges(old kubeData) []string {
 	changed := changedNames(old, o.data)
 	if !o.delivery.dotnet || o.delivery.files != nil {

@@ -1,5 +1,5 @@
-// This file tells which data each container has. A container reads an object when it starts, so sync
-// compares that time with the periods in which the object held each version of its data.
+// This file tells which data each container has. A container reads an object when it starts, so
+// sync compares that time with the periods in which the object held each version of its data.
 //
 // Both are on the API server's clock. A container started after its pod's creationTimestamp, and
 // between the last list of pods that did not show the start and the first that did. If the object
@@ -22,11 +22,10 @@ import (
 // kubeletLag is how long a kubelet may take to report a start.
 const kubeletLag = 3 * time.Second
 
-// crashesExpireAfter is how long a container must be ready, before its earlier crashes stop
-// counting.
+// crashesExpireAfter is how long a container must be ready before its past crashes are ignored.
 const crashesExpireAfter = 5 * time.Minute
 
-// version identifies the object's data. The UID is the key, so that someone who may read only
+// version identifies the object's data. The UID is the HMAC key, so that someone who may read only
 // workloads cannot test guesses of a secret.
 func (o kubeObject) version() string {
 	if !o.exists() {
@@ -42,7 +41,7 @@ func (o kubeObject) version() string {
 // A dataPeriod is a time in which an object held the same data. It lasts until the next begins.
 type dataPeriod struct {
 	version string
-	data    kubeData // nil if only an annotation tells of the period
+	data    kubeData // nil if the period is known only from an annotation
 	from    time.Time
 }
 
@@ -52,7 +51,7 @@ func periodOf(annotation string) *dataPeriod {
 	return &dataPeriod{version: version}
 }
 
-// sameData also holds across a deletion of the object, which changes the version.
+// sameData reports whether two periods have equal data, even if a deletion changed the version.
 func (p *dataPeriod) sameData(other *dataPeriod) bool {
 	return p.version == other.version || p.holds(other.data)
 }
@@ -64,11 +63,11 @@ func (p *dataPeriod) holds(data kubeData) bool { return len(p.data) > 0 && maps.
 type dataHistory struct {
 	first   *dataPeriod
 	recent  []*dataPeriod // oldest first
-	settled *dataPeriod   // the last in which the object held what it should
+	settled *dataPeriod   // the last period in which the object held what it should
 	seen    time.Time     // when the object was last read or written
 }
 
-// note records the state of the object. If that is new, it began at from.
+// note records the state of the object. If its data has changed, a period begins at from.
 func (h *dataHistory) note(o kubeObject, from time.Time) {
 	const maxPeriods = 16 // a container is looked up in the pass after its start
 	period := &dataPeriod{o.version(), o.data, cmp.Or(from, o.date)}
@@ -112,35 +111,35 @@ func (h *dataHistory) between(from, to time.Time) (periods []*dataPeriod) {
 // A syncedPod is an unfinished pod that uses an object.
 type syncedPod struct {
 	kubePod
-	owner      *syncedWorkload // nil if it belongs to none, as the pod of a Job
+	owner      *syncedWorkload // nil if the pod belongs to no workload, as with a Job
 	containers []*syncedContainer
 
 	passedGates map[string]bool // the readiness gates that have passed since a container last started
-	failingGate string          // the one that keeps the pod unready although its containers are ready
+	failingGate string          // the gate that keeps the pod unready despite ready containers
 }
 
-// A syncedContainer is what sync has seen of a container. A running one is Ready only while its pod has
-// no failingGate.
+// A syncedContainer is what sync has seen of a container. A running one is Ready only while its pod
+// has no failingGate.
 type syncedContainer struct {
 	containerStatus
 	spec podContainer
-	run  containerRun // the last one
+	run  containerRun // its latest start
 
 	exit    error     // how it last exited; a status does not always have that
 	unready time.Time // since when it has been started but not ready, on this process's clock
-	ready   time.Time // likewise, since when it has been ready
+	ready   time.Time // since when it has been ready, on the same clock
 	ignored int       // how many of its starts say nothing about the change that is on trial
 	excused bool      // it has failed without that change, and has not recovered
 
-	startingAt time.Time // when it was last seen before the success of its startup probe, if it has one
+	startingAt time.Time // when it was last seen waiting for its startup probe to succeed
 }
 
 // A containerRun is one start of a container.
 type containerRun struct {
 	number   int                             // 0 if the container has never started
-	from, to time.Time                       // when it may have started, on the API server's clock
-	noticed  time.Time                       // on this process's clock
-	read     map[*syncedObject][]*dataPeriod // what it may have read, for each object that it uses
+	from, to time.Time                       // when it may have started, in API server time
+	noticed  time.Time                       // when sync saw the start, on this process's clock
+	read     map[*syncedObject][]*dataPeriod // what it may have read from each object it uses
 }
 
 // list reads the workloads and pods that use any object, and keeps what is known about them.
@@ -201,7 +200,7 @@ func (s *syncer) list(ctx context.Context) error {
 	return nil
 }
 
-// update takes in the state of a pod at date. If the pod is known, it was last listed at previous.
+// update records the state of a pod at date. If the pod is known, it was last listed at previous.
 func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 	p.kubePod = listed
 	from := listed.Metadata.CreationTimestamp
@@ -254,8 +253,8 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 	}
 }
 
-// readGates reads the conditions that the pod's readiness gates name. Of several that fail, it prefers
-// one that has never passed.
+// readGates reads the conditions that the pod's readiness gates name. Of several that fail, it
+// prefers one that has never passed.
 func (p *syncedPod) readGates(haveAllPassed bool) {
 	p.failingGate = ""
 	if !p.isReady() { // the conditions may describe an earlier run
@@ -274,8 +273,8 @@ func (p *syncedPod) readGates(haveAllPassed bool) {
 	}
 }
 
-// hasLostGate reports whether the pod is unready only because of readiness gates that had passed. That
-// accuses no change, because a dead node fails a gate too, and leaves its containers ready.
+// hasLostGate reports whether the pod is unready only because of readiness gates that had passed.
+// No change is blamed for that: a dead node also fails a gate and leaves containers ready.
 func (p *syncedPod) hasLostGate() bool { return p.passedGates[p.failingGate] }
 
 // observe looks up what each new container has read from some objects, which have just been read.
@@ -412,7 +411,7 @@ func (p *syncedPod) keptData(o *syncedObject, minAge time.Duration) (periods []*
 	return periods
 }
 
-// statusOfOtherPods returns the status of an object as to the pods that sync cannot restart,
+// statusOfOtherPods returns the status of an object, judged by the pods that sync cannot restart,
 // because they belong to no workload that uses it.
 func (s *syncer) statusOfOtherPods(o *syncedObject) syncStatus {
 	for _, p := range s.pods {
@@ -432,8 +431,8 @@ func (s *syncer) isOverdue(p *syncedPod) bool {
 	return p.isLeaving() && s.listed.After(p.Metadata.DeletionTimestamp)
 }
 
-// failure describes how a container has failed for good, or returns "". One that has never started
-// has not failed, because it waits for a node, an image or a volume.
+// failure describes how a container has failed persistently, or returns "". One that has never
+// started has not failed, because it waits for a node, an image or a volume.
 func (c *syncedContainer) failure(deadline time.Duration) string {
 	switch {
 	case c.unready.IsZero():

@@ -1,19 +1,20 @@
-// This file restarts the workloads that use the objects of "confman sync", through their own rolling
-// update, and decides whether their pods speak against a change.
+// This file restarts the workloads that use the objects of "confman sync", through their own
+// rolling update, and decides from their pods whether a change is at fault.
 //
 // A change is at fault if pods fail with it while pods without it are healthy, or recover without
 // it. A pod that has not started proves nothing either way. So a failed pod makes sync restore the
 // previous data, and the pods that have that data then convict or acquit the change.
 //
-// A workload has up to two annotations for each object, both named KIND.confman/NAME. The one in its
-// pod template is the mark: changing it restarts the pods, which inherit it. It is usually VERSION,
-// which identifies the object's data. The one in its own metadata lets a new process resume:
+// A workload has up to two annotations for each object, both named KIND.confman/NAME. The one in
+// its pod template is the mark: changing it restarts the pods, which inherit it. It is usually
+// VERSION, which identifies the object's data. The one in its own metadata lets a new process
+// resume:
 //
 //	absent           the pods have what the object holds
 //	VERSION          they have that version
 //	VERSION rolling  they are being restarted with that version
 //
-// Other tools remove and revert both, so a running process goes by the pods instead.
+// Other tools remove and revert both, so a running process relies on the pods instead.
 
 package main
 
@@ -53,9 +54,9 @@ type syncedWorkload struct {
 	pods    []*syncedPod // oldest first
 	leaving []*syncedPod // deleted, but maybe still running
 
-	downSince time.Time // see isDown; zero while it is not
+	downSince time.Time // when isDown became true; zero while it is false
 
-	applied map[*syncedObject]*dataPeriod // what it was last restarted for, for each object that it uses
+	applied map[*syncedObject]*dataPeriod // by object, the data that it was last restarted for
 	trial   *workloadTrial                // nil if sync has no rollout open
 }
 
@@ -63,14 +64,14 @@ type syncedWorkload struct {
 // objects that change meanwhile.
 type workloadTrial struct {
 	changes    map[*syncedObject]triedChange
-	wasWorking bool   // see isWorking; if not before the first change, a failure restores nothing
+	wasWorking bool   // isWorking held before the first change; if not, nothing is restored
 	template   string // the templateID that is tried
 	isRepair   bool   // no data has changed, so the next change begins a trial of its own
 	overtaken  bool   // someone else has changed the template since
-	failure    string // the evidence that has not led to a restore; new data or a new template clears it
-	kept       string // a failure in the last pass that accuses no change, and why it does not
+	failure    string // a failure that led to no restore; new data or a new template clears it
+	kept       string // a failure in the last pass that is not blamed on a change, and why
 
-	progress  trialProgress // since the last restart
+	progress  trialProgress // the progress since the last restart
 	corrected []*dataPeriod // the periods whose stale pods have had a restart
 	restarts  int           // how many such restarts there were
 }
@@ -171,10 +172,10 @@ func (s *syncer) judge(w *syncedWorkload) {
 	}
 
 	// Conclude the earlier restores before making another. The pods that have passed so far say
-	// nothing about the data that a new one brings back.
+	// nothing about the data that another restore brings back.
 	s.convict(w)
 
-	// Act on failed pods until the data changes, or the trial has a failure that changes none.
+	// Act on failed pods until the data changes, or t.failure is set.
 	for _, p := range w.pods {
 		c := w.failedContainer(p)
 		isEvidence := c != nil && t.isTriedBy(p)
@@ -212,8 +213,7 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 		return true
 	}
 
-	// One sick pod among healthy ones with the same data says nothing for a change that none of
-	// them has.
+	// One failing pod among healthy ones with the same restored data does not acquit the change.
 	startedBeforeRestart := c.run.number == c.ignored
 	mayBeOnDeadNode := p.hasLostGate() && !w.isDown()
 	isBystander := mayBeOnDeadNode || startedBeforeRestart && w.hasWitness()
@@ -257,7 +257,7 @@ func (p *syncedPod) describeFailure(c *syncedContainer) string {
 }
 
 // isTriedBy reports whether a pod may have started with a change, and otherwise only with data from
-// before the trial. It need not have them all, because an unready pod can block its own
+// before the trial. It need not have every change, because an unready pod can block its own
 // replacement.
 func (t *workloadTrial) isTriedBy(p *syncedPod) bool {
 	isKnown := func(o *syncedObject, period *dataPeriod) bool {
@@ -298,8 +298,8 @@ func (w *syncedWorkload) countPassed() (passed int) {
 }
 
 // hasWitness reports whether a pod has passed with the data of the trial and the current template.
-// The pods of an earlier image say nothing about a new one. Only their number is known, so more
-// than that must have passed.
+// Pods of an earlier template prove nothing. The status only counts them, so a witness is certain
+// only if more pods than that have passed.
 func (w *syncedWorkload) hasWitness() bool {
 	_, updated, _ := w.podCounts()
 	outdated := max(len(w.pods), w.Status.Replicas, updated) - updated
@@ -309,12 +309,11 @@ func (w *syncedWorkload) hasWitness() bool {
 // isYoung reports whether the last restart was within the probation.
 func (t *workloadTrial) isYoung() bool { return time.Since(t.progress.began) < t.probation() }
 
-// hasContainer reports whether a container matches that has started, and is not excused.
+// hasContainer reports whether any started container that is not excused matches.
 func (w *syncedWorkload) hasContainer(match func(*syncedContainer) bool) bool {
 	for _, p := range w.pods {
 		for _, c := range p.containers {
-			counts := c.hasStarted() && !c.excused
-			if counts && match(c) {
+			if c.hasStarted() && !c.excused && match(c) {
 				return true
 			}
 		}
@@ -327,7 +326,7 @@ type dataOrigin int
 
 const (
 	originChange   dataOrigin = iota
-	originCatchUp             // they are its group's last good settings, which it lacked
+	originCatchUp             // it is catching up with its group's last good settings
 	originOverride            // a write with -now
 )
 
@@ -388,8 +387,8 @@ func (s *syncer) newestSuspects(p *syncedPod, origin dataOrigin) (suspects []*sy
 	return suspects
 }
 
-// fallbackOf returns what an object returns to if the trial fails. With -rolling, that is what the leader
-// calls good, whatever the workload had before.
+// fallbackOf returns what an object returns to if the trial fails. With -rolling, that is what the
+// leader calls good, whatever the workload had before.
 func (t *workloadTrial) fallbackOf(o *syncedObject) kubeData {
 	hasGood := o.member != nil && o.member.goodData != nil
 	if t.has(o) && hasGood {
@@ -399,7 +398,7 @@ func (t *workloadTrial) fallbackOf(o *syncedObject) kubeData {
 }
 
 // convict confirms the rejections of a workload, once it has healthy pods with the previous data.
-// It waits for no pod that is merely starting, because some always may be.
+// It waits for no pod that is merely starting, because a busy workload may always have one.
 func (s *syncer) convict(w *syncedWorkload) {
 	isUnrecovered := func(c *syncedContainer) bool { return !c.Ready && c.run.hasOtherData() }
 	isHealthy := w.hasWitness() && !w.hasContainer(isUnrecovered)
@@ -425,14 +424,12 @@ func (s *syncer) convict(w *syncedWorkload) {
 	}
 }
 
-// isAccused reports whether the object's previous data has been restored, and the change has no
-// verdict.
+// isAccused reports whether the object's change has been undone, and has no verdict yet.
 func (o *syncedObject) isAccused() bool {
 	return o.change.rejected != "" && o.change.verdict == verdictNone
 }
 
-// mayAcquit reports whether a container has yet to recover from a crash, and its failure would
-// count.
+// mayAcquit reports whether a crashed container may yet fail in a way that acquits a change.
 func (w *syncedWorkload) mayAcquit() bool {
 	if w.trial == nil || w.trial.overtaken {
 		return false
@@ -441,8 +438,8 @@ func (w *syncedWorkload) mayAcquit() bool {
 	return w.trial.wasWorking && w.hasContainer(hasCrashed)
 }
 
-// acquit puts back the rejected changes of a trial that has failed without them, and reports whether
-// there were any. It happens once per change, so that an outage cannot restart the pods forever.
+// acquit puts back the rejected changes of a trial that has failed without them, and reports
+// whether there were any. It happens once per change, or an outage would restart the pods forever.
 func (s *syncer) acquit(t *workloadTrial, reason string) (found bool) {
 	for _, o := range s.objects {
 		if o.isAccused() && t.has(o) {
@@ -454,8 +451,8 @@ func (s *syncer) acquit(t *workloadTrial, reason string) (found bool) {
 	return found
 }
 
-// advance takes the next step for a workload, and adds its status to those of the objects that it
-// uses, among some that hold their data. It reports whether the workload has further to go.
+// advance takes the next step for a workload, and adds its status to each of the given objects that
+// it uses. It reports whether the workload has further to go.
 func (p *syncPass) advance(ctx context.Context, w *syncedWorkload, objects []*syncedObject) (isRolling bool) {
 	objects = slices.DeleteFunc(slices.Clone(objects), func(o *syncedObject) bool { return w.applied[o] == nil })
 	var changed, lagging []*syncedObject
@@ -473,7 +470,7 @@ func (p *syncPass) advance(ctx context.Context, w *syncedWorkload, objects []*sy
 	}
 
 	var err error
-	var blocked []*syncedObject // those that cannot go on after err
+	var blocked []*syncedObject // the objects that err holds up
 	switch {
 	case changed != nil:
 		blocked = changed
@@ -671,7 +668,7 @@ func (w *syncedWorkload) hasPassed() bool {
 	return w.isComplete() || lacksOnlyPending
 }
 
-// statusOf returns the status of an object as to one workload.
+// statusOf returns the status of an object, judged by one workload.
 func (s *syncer) statusOf(w *syncedWorkload, o *syncedObject) syncStatus {
 	if reason := s.failureOf(w, o); reason != "" {
 		return syncStatus{stateFailed, reason}
@@ -695,7 +692,7 @@ func (s *syncer) statusOf(w *syncedWorkload, o *syncedObject) syncStatus {
 	return status
 }
 
-// isDraining reports whether a deleted pod of a workload still runs with other data than an object's.
+// isDraining reports whether a deleted pod of a workload still runs without an object's data.
 func (s *syncer) isDraining(w *syncedWorkload, o *syncedObject) bool {
 	return slices.ContainsFunc(w.leaving, func(p *syncedPod) bool { return p.keptData(o, 0) != nil && !s.isOverdue(p) })
 }
@@ -728,8 +725,8 @@ func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 	return cmp.Or(t.kept, w.stallingFailure(o))
 }
 
-// stallingFailure describes an excused container that fails with an object's data in a trial that has
-// stalled, or returns "". judge ignores it, but it can hold up the controller.
+// stallingFailure describes an excused container that fails with an object's data in a trial that
+// has stalled, or returns "". judge ignores it, but it can hold up the controller.
 func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 	deadline := w.progressDeadline()
 	if time.Since(w.trial.progress.advanced) <= deadline {
@@ -746,8 +743,8 @@ func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 }
 
 // isStuckAt reports whether a stale pod blocks a StatefulSet, which waits for a pod to become ready
-// before it replaces it. A pod that crashes heals itself with the new data. Except after a rollback,
-// one that runs may just be slow to start.
+// before it replaces it. A pod that crashes heals itself with the new data. Except after a
+// rollback, one that runs may just be slow to start.
 func (w *syncedWorkload) isStuckAt(p *syncedPod, o *syncedObject) bool {
 	patience := w.progressDeadline()
 	crashes := slices.ContainsFunc(p.containers, func(c *syncedContainer) bool { return c.exit != nil && !c.Ready })
@@ -762,8 +759,9 @@ func (w *syncedWorkload) isStuckAt(p *syncedPod, o *syncedObject) bool {
 	return p.keptData(o, patience) != nil && time.Since(w.trial.progress.began) >= patience
 }
 
-// isWorking reports whether a pod's failure after a restart would be news: a pod is ready, and none
-// has a fault that its replacement would inherit from a new template, or from its node or volume.
+// isWorking reports whether a pod's failure after a restart could be blamed on the data: a pod is
+// ready, and none has a fault that its replacement would inherit from a new template, or from its
+// node or volume.
 func (w *syncedWorkload) isWorking() bool {
 	if w.isDown() {
 		return false
@@ -798,7 +796,7 @@ func (w kubeWorkload) isPartitioned(p *syncedPod) bool {
 	return partition > 0 && ordinal-w.Spec.Ordinals.Start < partition
 }
 
-// isRestartable reports whether a new template would start a rollout, and no operator would revert it.
+// isRestartable reports whether a new template would start a rollout that no operator reverts.
 func (w kubeWorkload) isRestartable() bool {
 	rollsOut := !w.Spec.Paused && w.Spec.UpdateStrategy.Type != "OnDelete"
 	hasOperator := w.Metadata.controller().Controller
@@ -811,7 +809,7 @@ func (w kubeWorkload) canTry() bool {
 	return w.isRestartable() && desired > w.Spec.UpdateStrategy.RollingUpdate.Partition
 }
 
-// templateID changes whenever the pod template does, except for the annotations that only restart pods.
+// templateID changes with the pod template, except for the annotations that only restart pods.
 func (w kubeWorkload) templateID() string {
 	template := w.Spec.Template
 	annotations := maps.Clone(template.Metadata.Annotations)
@@ -833,8 +831,8 @@ func (w kubeWorkload) podCounts() (desired, updated, available int) {
 	return w.Spec.Replicas, w.Status.UpdatedReplicas, w.Status.AvailableReplicas
 }
 
-// isAvailable reports whether the workload has the pods that it needs. A Deployment says how many
-// it may lack. In the other kinds, a quarter may have yet to start, which is the default of a
+// isAvailable reports whether the workload has the pods that it needs. A Deployment specifies how
+// many it may lack. In the other kinds, a quarter may have yet to start, which is the default of a
 // Deployment.
 func (w *syncedWorkload) isAvailable() bool {
 	desired, _, available := w.podCounts()
