@@ -1,5 +1,5 @@
-// Server selection and credentials. A command finds its server and API key in the environment, in
-// the data directory of a local node, or in a saved login; in GitHub Actions it requests a token.
+// Server selection and saved logins. A command finds its server and API key in the environment, in
+// the data directory of a local node, or in a saved login.
 
 package main
 
@@ -7,23 +7,16 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -36,14 +29,6 @@ const (
 	serviceDataDir   = "/var/lib/confman" // the data directory of the systemd service
 	loginKeySource   = `your saved login (remove it with "confman logout")`
 )
-
-// credentials are the source of the API key. At most one of key, keyFile and github is set.
-type credentials struct {
-	key       string
-	keyFile   string
-	github    *githubTokenSource
-	keySource string // where the credentials were found, for error messages
-}
 
 // A serverChoice records how selectServer chose the server.
 type serverChoice struct {
@@ -155,131 +140,6 @@ func (c *apiClient) configureKey(spec serverSpec, key string, saved savedLogin) 
 		c.identity.cas = nil
 	}
 	return nil
-}
-
-// configure points the client at a server. It trusts the system's CAs, the login's, and those in
-// CONFMAN_CA.
-func (c *apiClient) configure(login savedLogin) error {
-	base := http.DefaultTransport.(*http.Transport).Clone()
-	dialer := &hostDialer{resolve: net.DefaultResolver.LookupIPAddr}
-	base.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		return c.dial(ctx, dialer, network, address)
-	}
-	// After a timeout, HTTP/2 would reuse the dead connection.
-	base.Protocols = new(http.Protocols)
-	base.Protocols.SetHTTP1(true)
-
-	t := &trustTransport{base: base, saved: parseCertificates([]byte(login.Certificates)), file: os.Getenv("CONFMAN_CA")}
-	if err := t.load(); err != nil {
-		return err
-	}
-	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
-	c.urls, c.key = login.addresses(), login.Key
-	c.identity = clusterIdentity{urls: login.URLs, cas: caHashes(t.saved)}
-	return nil
-}
-
-// A clusterIdentity is what the user has specified about a cluster. It selects the cache.
-type clusterIdentity struct {
-	urls []string // without the nodes that have been discovered
-	cas  []string // from a sign-in link, or the caHashes of a login; nil leaves it to CONFMAN_CA
-}
-
-// smallestURL names the files that exist once for a cluster.
-func (id clusterIdentity) smallestURL() string { return slices.Min(id.urls) }
-
-// pinnedCAs returns the hashes of the CAs that the user has specified for the cluster.
-func (c *apiClient) pinnedCAs() []string {
-	if c.identity.cas != nil {
-		return c.identity.cas
-	}
-	return *c.http.Transport.(*trustTransport).fileCAs.Load()
-}
-
-// caHashes returns the fingerprint of each certificate, which a sign-in link has too, and the hash of
-// its public key, which stays when the certificate is reissued.
-func caHashes(certs []*x509.Certificate) (all []string) {
-	for _, cert := range certs {
-		keyHash := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-		all = append(all, fingerprint(cert), hex.EncodeToString(keyHash[:]))
-	}
-	return all
-}
-
-// A trustTransport is an HTTP transport that reads CONFMAN_CA again when it cannot verify a node, so
-// that a process can outlive a CA. All copies of a client share it.
-type trustTransport struct {
-	base  *http.Transport     // the template of current
-	saved []*x509.Certificate // from a login or a sign-in link
-	file  string              // CONFMAN_CA
-
-	current atomic.Pointer[http.Transport]
-	fileCAs atomic.Pointer[[]string] // the caHashes of what current has from file
-}
-
-// load replaces the current transport with one that trusts what the file holds now.
-func (t *trustTransport) load() error {
-	var fromFile []*x509.Certificate
-	if t.file != "" {
-		certs, err := readCertificates(t.file)
-		if err != nil {
-			return fmt.Errorf("CONFMAN_CA: %w", err)
-		}
-		fromFile = certs
-	}
-	t.fileCAs.Store(new(caHashes(fromFile)))
-	trusted := slices.Concat(t.saved, fromFile)
-	next := t.base.Clone()
-	if len(trusted) > 0 {
-		roots, err := x509.SystemCertPool()
-		if err != nil {
-			roots = x509.NewCertPool()
-		}
-		for _, cert := range trusted {
-			roots.AddCert(cert)
-		}
-		next.TLSClientConfig = &tls.Config{RootCAs: roots}
-	}
-	if old := t.current.Swap(next); old != nil {
-		old.CloseIdleConnections()
-	}
-	return nil
-}
-
-// RoundTrip repeats a request after a verification error, before which nothing has been sent.
-func (t *trustTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	resp, err := t.current.Load().RoundTrip(req)
-	if _, isUnverified := errors.AsType[*tls.CertificateVerificationError](err); !isUnverified {
-		return resp, err
-	}
-	if info, statErr := os.Stat(t.file); statErr != nil || !info.Mode().IsRegular() { // a pipe can be read only once
-		return nil, err
-	}
-	if loadErr := t.load(); loadErr != nil {
-		return nil, fmt.Errorf("cannot verify the certificate: %w", loadErr)
-	}
-	again := req.Clone(req.Context())
-	if req.GetBody != nil {
-		if again.Body, err = req.GetBody(); err != nil {
-			return nil, err
-		}
-	}
-	return t.current.Load().RoundTrip(again)
-}
-
-func (t *trustTransport) CloseIdleConnections() { t.current.Load().CloseIdleConnections() }
-
-// dial connects to a node. It fails if the local node has stopped, because another process may
-// have taken over its port and must not receive the API key.
-func (c *apiClient) dial(ctx context.Context, dialer *hostDialer, network, address string) (net.Conn, error) {
-	if c.localDataDir != "" && !isDirLocked(c.localDataDir) {
-		start := programName()
-		if filepath.Dir(c.localDataDir) == serviceDataDir {
-			start = "systemctl start confman"
-		}
-		return nil, fmt.Errorf(`the server for %s is not running; start it with "%s"`, c.localDataDir, start)
-	}
-	return dialer.dial(ctx, network, address)
 }
 
 // warnIfAmbiguous names the server, once, if the user may have meant another one.
@@ -487,20 +347,6 @@ func cleanPastedLink(text string) string {
 	return m[1]
 }
 
-// cleanAPIKey strips the byte order mark, whitespace and quotes that editors and shells add.
-func cleanAPIKey(key string) (string, error) {
-	key = strings.Trim(strings.TrimPrefix(key, byteOrderMark), " \t\r\n'\"")
-	if strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", errors.New("the API key contains a space or another invalid character; copy it again")
-	}
-	return key, nil
-}
-
-// isTruncatedKey reports whether key looks like the beginning of a generated API key.
-func isTruncatedKey(key string) bool {
-	return strings.HasPrefix(key, "cm_") && len(key) < len(generateAPIKey())
-}
-
 // A savedLogin is an entry of servers.json.
 type savedLogin struct {
 	URLs         []string  `json:"urls"`           // the nodes that the user specified
@@ -639,196 +485,4 @@ func isLoopbackURL(address string) bool {
 
 func allHTTPS(urls []string) bool {
 	return !slices.ContainsFunc(urls, func(u string) bool { return !strings.HasPrefix(u, "https:") })
-}
-
-// fetchCertChain returns the server's certificate chain, leaf first, or nil without TLS. It sends
-// no API key, so it is safe to skip verification.
-func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
-	var state atomic.Pointer[tls.ConnectionState]
-	t := c.http.Transport.(*trustTransport).current.Load().Clone()
-	t.TLSClientConfig = cmp.Or(t.TLSClientConfig, &tls.Config{})
-	t.TLSClientConfig.InsecureSkipVerify = !verify
-	t.TLSClientConfig.VerifyConnection = func(s tls.ConnectionState) error {
-		state.Store(&s)
-		return nil
-	}
-
-	anonymous := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
-	anonymous.preferredAt = c.preferredAt // its ping would count as a failed authentication
-	_, err := anonymous.do(ctx, newGetRequest("/api"))
-	if _, responded := errors.AsType[*apiError](err); err != nil && !responded { // a 404 is expected
-		return nil, err
-	}
-	if state.Load() == nil {
-		return nil, nil
-	}
-	return state.Load().PeerCertificates, nil
-}
-
-// findPinnedCA returns, in PEM, the certificate in chain that has the fingerprint from a link.
-func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, error) {
-	for _, cert := range chain {
-		if fingerprint(cert) == pinned {
-			return encodeCertificates(cert), nil
-		}
-	}
-	return "", fmt.Errorf("the certificate of %s does not match the link, so the API key was not sent; "+
-		"check the address or ask for a new link", server)
-}
-
-// trustPinnedCA trusts the CA that the link in CONFMAN_URL pins. It fails unless the node presents
-// that CA or a certificate that is already trusted. patience is that of the apiRequest.
-func (c *apiClient) trustPinnedCA(ctx context.Context, base string, patience time.Duration) error {
-	if patience > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = withSilenceTimeout(ctx, probeTimeout+patience)
-		defer cancel()
-	}
-	anonymous := apiClient{urls: []string{base}, http: c.http}
-	chain, err := anonymous.fetchCertChain(ctx, false)
-	if err != nil {
-		return err
-	}
-	ca, err := findPinnedCA(chain, base, c.caFingerprint)
-	if err != nil {
-		if verified, _ := anonymous.fetchCertChain(ctx, true); verified == nil {
-			return unreachableError(err.Error())
-		}
-	}
-	c.caFingerprint = ""
-	defer func(id clusterIdentity) { c.identity = id }(c.identity) // urls may include discovered nodes
-	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: ca})
-}
-
-// currentKey returns the API key or token for the next request.
-func (c credentials) currentKey() (string, error) {
-	if c.keyFile != "" {
-		return readAPIKeyFile(c.keyFile)
-	}
-	if c.github != nil {
-		return c.github.token()
-	}
-	return c.key, nil
-}
-
-// errKeyFile is wrapped by every error of readAPIKeyFile.
-var errKeyFile = errors.New("CONFMAN_KEY_FILE")
-
-// awaitsNewKey reports whether err may pass once the file that holds the credential is replaced.
-func (c credentials) awaitsNewKey(err error) bool {
-	if c.keyFile == "" {
-		return false
-	}
-	isRejected := errors.Is(err, errUnauthorized) || errors.Is(err, errForbidden)
-	return isRejected || errors.Is(err, errKeyFile)
-}
-
-// readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in
-// place; Kubernetes does so hourly.
-func readAPIKeyFile(name string) (string, error) {
-	text, err := readInputFile(name)
-	if e, ok := errors.AsType[*os.PathError](err); ok && !errors.Is(err, os.ErrPermission) {
-		// Do not echo the name. It may be an API key from the configuration, which can have any form.
-		return "", fmt.Errorf("%w: %w; set it to a path, or set CONFMAN_KEY to the API key", errKeyFile, e.Err)
-	}
-	if err != nil {
-		return "", fmt.Errorf("%w: %w", errKeyFile, err)
-	}
-	key, err := cleanAPIKey(normalizeText(text))
-	if err == nil && key == "" {
-		err = errors.New("the file is empty")
-	}
-	if err != nil {
-		return "", fmt.Errorf("%w: %s: %w", errKeyFile, name, err)
-	}
-	return key, nil
-}
-
-// A githubTokenSource requests and caches OIDC tokens in a GitHub Actions job.
-type githubTokenSource struct {
-	requestURL   string
-	requestToken string
-	audience     string
-
-	mu      sync.Mutex // guards the fields below
-	cached  string
-	renewAt time.Time
-}
-
-// configureGitHub configures the client to authenticate with GitHub Actions tokens. It is the last
-// resort, so outside a job it reports that there is no API key.
-func (c *apiClient) configureGitHub(urls []string) error {
-	requestURL, requestToken := os.Getenv("ACTIONS_ID_TOKEN_REQUEST_URL"), os.Getenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN")
-	if requestURL != "" && requestToken != "" {
-		c.github = &githubTokenSource{requestURL: requestURL, requestToken: requestToken, audience: urls[0]}
-		c.keySource = "GitHub Actions, with the audience " + urls[0]
-		return c.configure(savedLogin{URLs: urls})
-	}
-	server := strings.Join(urls, ",")
-	if os.Getenv("GITHUB_ACTIONS") != "" {
-		return fmt.Errorf(`no API key for %s; add "permissions: id-token: write" to this job, or set CONFMAN_KEY`, server)
-	}
-	return fmt.Errorf(`no API key for %s; set CONFMAN_KEY or run "confman login %s"`, server, urls[0])
-}
-
-// token returns a valid token. Tokens last only minutes, and are renewed at half their lifetime.
-func (g *githubTokenSource) token() (string, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	now := time.Now()
-	if now.Before(g.renewAt) {
-		return g.cached, nil
-	}
-	token, err := g.fetch()
-	if err != nil {
-		return "", unreachablef("cannot get an OIDC token from GitHub: %v", err)
-	}
-	g.cached, g.renewAt = token, now.Add(jwtLifetime(token)/2)
-	return token, nil
-}
-
-func (g *githubTokenSource) fetch() (string, error) {
-	req, err := http.NewRequest(http.MethodGet, g.requestURL, nil)
-	if err != nil {
-		return "", fmt.Errorf("ACTIONS_ID_TOKEN_REQUEST_URL: %w", err)
-	}
-	query := req.URL.Query()
-	query.Set("audience", g.audience)
-	req.URL.RawQuery = query.Encode()
-	req.Header.Set("Authorization", "Bearer "+g.requestToken)
-	resp, err := (&http.Client{Timeout: failoverTimeout}).Do(req)
-	if err != nil {
-		return "", networkCause(err)
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("%s returned %s", req.URL.Host, resp.Status)
-	}
-	var result struct {
-		Value string `json:"value"`
-	}
-	if json.UnmarshalRead(io.LimitReader(resp.Body, 1<<20), &result) != nil || result.Value == "" {
-		return "", fmt.Errorf("%s returned no token", req.URL.Host)
-	}
-	return result.Value, nil
-}
-
-// jwtLifetime returns exp minus iat without verifying the token, or 0 if it has no iat claim.
-func jwtLifetime(token string) time.Duration {
-	_, rest, _ := strings.Cut(token, ".")
-	encoded, _, _ := strings.Cut(rest, ".")
-	payload, err := base64.RawURLEncoding.DecodeString(encoded)
-	if err != nil {
-		return 0
-	}
-
-	var claims struct {
-		IssuedAt float64 `json:"iat"`
-		Expiry   float64 `json:"exp"`
-	}
-	err = json.Unmarshal(payload, &claims)
-	if err != nil || claims.IssuedAt == 0 {
-		return 0
-	}
-	return time.Duration(claims.Expiry-claims.IssuedAt) * time.Second
 }
