@@ -222,7 +222,7 @@ func TestReaders(t *testing.T) {
 		t.Errorf("an admin of other got %q, want only that namespace", out)
 	}
 
-	s.mustFail(1, "namespace none not found", "readers", "none")
+	s.mustFail(1, "namespace none", "readers", "none")
 
 	// A node that is down is named, and one whose file is damaged starts and reports the loss.
 	damaged := c.nodes[2]

@@ -1055,7 +1055,7 @@ func TestCommandsDuringOutage(t *testing.T) {
 		}
 	}
 	s.mustFail(1, "confman ls", "get", "-stale", "typo")
-	s.mustFail(1, "not found", "get", "-stale", "web,typo")
+	s.mustFail(1, "namespace typo", "get", "-stale", "web,typo")
 	s.mustFail(1, "confman status", "set", "web", "A=2")
 }
 

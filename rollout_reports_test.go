@@ -322,7 +322,7 @@ func TestRunReportsState(t *testing.T) {
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "programs-run"
 	s := newShell(t, adminKey, c.nodes...)
-	s.mustFail(1, "namespace programs-run not found", "programs", ns)
+	s.mustFail(1, "namespace programs-run", "programs", ns)
 	n.put(t, ns, "LEVEL", "1")
 	first := n.lastEvent(t, ns).Revision
 	svc := s.startService(ns, "--", "sh", "-c", noteScript)

@@ -1036,7 +1036,7 @@ func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	svc.waitForStderr("keeping the current settings")
 	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
 	svc.stop(7)
-	s.mustFail(1, "run-layers-comon not found", "run", "run-layers-comon,run-layers-shop", "--", "true")
+	s.mustFail(1, "namespace run-layers-comon", "run", "run-layers-comon,run-layers-shop", "--", "true")
 }
 
 // TestRunSecrets checks that an application keeps running when a secret is only re-encrypted, or

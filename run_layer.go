@@ -69,7 +69,7 @@ func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consist
 	}
 	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, level, nil)
 	if isNotFound(err) {
-		return l, fmt.Errorf("namespace %s not found; %s", ref, listNamespacesAdvice)
+		return l, fmt.Errorf("there is no namespace %s; %s", ref, listNamespacesAdvice)
 	}
 	return c.prepareLayer(ref, layer{Entries: map[string]typedValue{}, At: time.Now()}), err
 }

@@ -294,7 +294,7 @@ func TestOfferEncryption(t *testing.T) {
 	s.resetHome()
 	s.env = append(s.env, "KUBERNETES_SERVICE_HOST=10.0.0.1")
 	s.wantInTerminal(1, "nothing was changed: pod has no recipients", replyTo("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5")
-	s.mustFail(1, "namespace pod not found", "get", "pod")
+	s.mustFail(1, "namespace pod", "get", "pod")
 }
 
 // Tests of labels, and of the guarantee that re-encryption adds only recipients who were named.

@@ -1366,7 +1366,7 @@ func TestSyncCommand(t *testing.T) {
 	s.useKubernetes(server.Listener.Addr().String(), server.Certificate(), "shop", token(1))
 	svc := s.startSync("secret/typo sync-comand", "configmap/web sync-command", "secret/web sync-command")
 	s.waitForPrograms("sync-command", `(?s)configmap/web@shop +\S+ +failed: .*ConfigMap.*secret/web@shop +\S+ +next-start`)
-	svc.waitForLog("secret/typo: .*not found")
+	svc.waitForLog("secret/typo: .*confman ls")
 	ids := func() []string {
 		return found(s.mustRun("programs", "sync-command", "-json"), `"id":"(\w+)","name":"secret/web@`)
 	}

@@ -323,7 +323,7 @@ func TestRulesEnforced(t *testing.T) {
 		t.Errorf("setting a large file: got exit status %d, %s, %d lines: %.200s … %s",
 			code, out, len(lines), log, lines[len(lines)-1])
 	}
-	s.mustFail(1, "namespace ruled-large not found", "get", "ruled-large")
+	s.mustFail(1, "namespace ruled-large", "get", "ruled-large")
 
 	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != violation {
 		t.Errorf("Consul API: got %v, want 422 %q", a, violation)
