@@ -91,7 +91,7 @@ func TestManualNames(t *testing.T) {
 	t.Parallel()
 	source, api := sources(t, false), text(t, "docs/reference/api.md")
 
-	const action = `(?:config|namespace|store|audit|node|leader|key|revert)\.[a-z]+`
+	const action = `(?:config|namespace|store|audit|node|leader|key|revert|proposal|rollout)\.[a-z]+`
 	same(t, "event actions", found(source, `"(`+action+`)"`), found(api, "`("+action+")`"))
 
 	const header = `(Confman-[A-Z][A-Za-z-]+)`

@@ -23,6 +23,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // TestLargeNamespace copies into, deletes and restores namespaces that exceed the limits of one
@@ -72,15 +74,53 @@ func TestLargeNamespace(t *testing.T) {
 	}
 }
 
-// TestEnvFileLinearTime checks that parsing takes linear time and produces bounded output. A
-// quadratic parser would take minutes on one of these inputs.
+// threadTime returns the CPU time that f takes, which excludes waiting for a busy machine.
+func threadTime(f func()) time.Duration {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var start, end unix.Timespec
+	unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &start)
+	f()
+	unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &end)
+	return time.Duration(end.Nano() - start.Nano())
+}
+
+// wantLinearEnvParsing compares the cost of a file with that of its 256 pieces. On any machine, the
+// ratio is near 1 for a linear parser, and approaches 256 for a quadratic one.
+func wantLinearEnvParsing(t *testing.T, file []byte) {
+	t.Helper()
+	var whole, pieces time.Duration
+	for range 5 { // the garbage collector can charge one run for other tests
+		whole = threadTime(func() { parseEnvFile(file) })
+		pieces = threadTime(func() {
+			for piece := range slices.Chunk(file, len(file)/256) {
+				parseEnvFile(piece)
+			}
+		})
+		if whole < 10*pieces {
+			return
+		}
+	}
+	t.Fatalf("%.20q: the file takes %v, and its pieces %v", file, whole, pieces)
+}
+
+// TestEnvFileLinearTime checks that parsing takes linear time and produces bounded output.
 func TestEnvFileLinearTime(t *testing.T) {
+	sequentialTest(t)
 	t.Parallel()
+	var distinct []byte
+	for i := range 50_000 {
+		distinct = fmt.Appendf(distinct, "A%05d=${A00000}\n", i)
+	}
+	wantLinearEnvParsing(t, distinct)
+
 	for _, part := range []string{
 		"A='\n", "A=\"\n", "A=\"\\\n", "A=''\"\n", "\ufeff", "A=\\\n", "x\n", "export A\n", "A='x' y\n", "A=$B\n",
 		"a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
 	} {
-		settings, notes, err := parseEnvFile([]byte(strings.Repeat(part, 1<<20/len(part))))
+		file := []byte(strings.Repeat(part, 1<<17))
+		wantLinearEnvParsing(t, file)
+		settings, notes, err := parseEnvFile(file)
 		hasLongError := err != nil && len(asProblem(err).detail) > 10_000
 		if len(settings) > 2 || len(notes) > 51 || hasLongError {
 			t.Errorf("%q: got %d settings, %d notes, error %.100v; want bounded output", part, len(settings), len(notes), err)

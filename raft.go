@@ -326,7 +326,7 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	if err := n.checkWritable(); err != nil {
 		return nil, err
 	}
-	if err := n.checkOpSupported(cmd.Op); err != nil {
+	if err := n.checkOpSupported(cmd.Op, ops[cmd.Op].format); err != nil {
 		return nil, err
 	}
 	cmd.Time, cmd.Deadline = n.clock.now().UnixNano(), deadline.UnixNano()
@@ -380,13 +380,12 @@ const oldestPeerFormat = 6
 
 // checkOpSupported returns an error if a member may be too old to apply op and would exit on it. Once
 // the store has the op's format, old binaries cannot run anyway, and the check is skipped.
-func (n *raftNode) checkOpSupported(op opName) error {
-	need := ops[op].format
-	if need <= oldestPeerFormat {
+func (n *raftNode) checkOpSupported(op opName, opFormat uint32) error {
+	if opFormat <= oldestPeerFormat {
 		return nil
 	}
 	format, err := inView(n.store, (*view).format)
-	if err != nil || format >= need {
+	if err != nil || format >= opFormat {
 		return err
 	}
 	return n.checkMembersKnow(op)

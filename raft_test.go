@@ -220,12 +220,12 @@ func TestOlderPeer(t *testing.T) {
 		return nil
 	})
 	for op := range ops {
-		if err := n.checkOpSupported(op); err != nil {
+		if err := n.checkOpSupported(op, ops[op].format); err != nil {
 			t.Errorf("%s: got %v, want nil", op, err)
 		}
 	}
-	eventually(t, waitTimeout, func() error { return n.checkMembersKnow(opShare) })
-	if err := n.checkMembersKnow("later"); !errors.Is(err, errConflict) {
+	eventually(t, waitTimeout, func() error { return n.checkOpSupported(opShare, oldestPeerFormat+1) })
+	if err := n.checkOpSupported("later", oldestPeerFormat+1); !errors.Is(err, errConflict) {
 		t.Errorf("an unknown op: got %v, want errConflict", err)
 	}
 }
