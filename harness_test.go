@@ -64,9 +64,6 @@ func TestMain(m *testing.M) {
 	if id := os.Getenv("CONFMAN_NODE"); id != "" {
 		nodeMain(id)
 	}
-	if addr := os.Getenv("CONFMAN_HANDLER"); addr != "" {
-		serveCannedResponse(addr)
-	}
 	unignoreSignals()
 	setParallel()
 	// By default the race detector delays the exit of every child process by a second.

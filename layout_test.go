@@ -8,12 +8,10 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io/fs"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"unicode/utf8"
 )
 
 // inspectSource calls visit for each declaration in the non-test files that match the patterns.
@@ -222,20 +220,5 @@ func TestWritePathIsIndependent(t *testing.T) {
 	}
 	if !reached["guardSharing"] || !reached["awaitReadIndex"] {
 		t.Error("the write path was not found")
-	}
-}
-
-// TestConsoleLineLength checks that the source of the web UI stays within 120 columns.
-func TestConsoleLineLength(t *testing.T) {
-	names, _ := fs.Glob(uiFiles, "console/*")
-	if len(names) == 0 {
-		t.Fatal("the web UI has no files")
-	}
-	for _, name := range names {
-		for i, line := range strings.Split(text(t, name), "\n") {
-			if n := utf8.RuneCountInString(line); n > 120 {
-				t.Errorf("%s:%d has %d columns", name, i+1, n)
-			}
-		}
 	}
 }

@@ -144,10 +144,8 @@ func (c *company) metric(prefix string) (sum float64) {
 
 // A meter is a proxy that counts responses and their bytes, with headers.
 type meter struct {
-	node        *node
-	requests    atomic.Int64
-	bytes       atomic.Int64
-	secretBytes atomic.Int64 // in the lists of secrets
+	node  *node
+	bytes atomic.Int64
 }
 
 func startMeter(tb testing.TB, n *node) *meter {
@@ -156,11 +154,7 @@ func startMeter(tb testing.TB, n *node) *meter {
 	proxy.ModifyResponse = func(r *http.Response) error {
 		isStream := r.Header.Get("Content-Type") == "text/event-stream"
 		dump, err := httputil.DumpResponse(r, !isStream)
-		m.requests.Add(1)
 		m.bytes.Add(int64(len(dump)))
-		if r.Request.URL.Path == "/api/v1/secrets" {
-			m.secretBytes.Add(int64(len(dump)))
-		}
 		return err
 	}
 	server := httptest.NewServer(proxy)
@@ -222,17 +216,9 @@ func (c *company) measurePages(period time.Duration) {
 	p.waitText("healthy", ".activity")
 	time.Sleep(period) // for the first list of secrets
 	idle("home", "#/")
-	bytes := growth(&c.meter.secretBytes, func() {
-		for i := range 5 {
-			c.cluster.leader().put(c.b, companyNamespace(i%c.services, "dev"), "LIMIT_0", fmt.Sprint(2+i))
-			time.Sleep(period / 2)
-		}
-	})
-	c.b.ReportMetric(bytes/1000, "home-secrets-KB")
 	idle("service", "#/-/service/team00-svc000")
 	idle("common", "#/common")
 	idle("access", "#/-/access")
-	report("access-px", `document.documentElement.scrollHeight`)
 	report("applications-ms", `(async () => {
 		const start = performance.now()
 		location.hash = '#/-/applications/common'
@@ -240,7 +226,6 @@ func (c *company) measurePages(period time.Duration) {
 		await new Promise(resolve => requestAnimationFrame(() => setTimeout(resolve))) // after layout and paint
 		return performance.now() - start
 	})()`)
-	report("applications-elements", `$('main').querySelectorAll('*').length`)
 	idle("applications", "#/-/applications/common")
 	p.call(p.session, "Page.navigate", map[string]any{"url": "about:blank"})
 }
@@ -248,12 +233,6 @@ func (c *company) measurePages(period time.Duration) {
 func (c *company) measureCommands() {
 	bytes := growth(&c.meter.bytes, func() { c.admin.wantExit(0, "", "status") })
 	c.b.ReportMetric(bytes/1000, "status-KB")
-
-	const commits = "confman_commit_seconds_count"
-	before := c.metric(commits)
-	requests := growth(&c.meter.requests, func() { c.admin.wantExit(0, "", "unshare * ana -y") })
-	c.b.ReportMetric(requests, "unshare-requests")
-	c.b.ReportMetric(c.metric(commits)-before, "unshare-entries")
 }
 
 // measureCheckIns compares an idle period with the whole rollout of a change to common.

@@ -99,7 +99,7 @@ func TestManualNames(t *testing.T) {
 	same(t, "headers", slices.DeleteFunc(found(source, `"`+header+`"`), func(h string) bool { return slices.Contains(peerHeaders, h) }), found(api, header))
 
 	const variable = `(CONFMAN_[A-Z_]+)`
-	testOnly := []string{"CONFMAN_NODE", "CONFMAN_HANDLER", "CONFMAN_MUTANT", "CONFMAN_MUTANT_SCHEDULES"} // set by the tests themselves
+	testOnly := []string{"CONFMAN_NODE", "CONFMAN_MUTANT", "CONFMAN_MUTANT_SCHEDULES"} // set by the tests themselves
 	variables := found(source+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
 	variables = slices.Sorted(slices.Values(append(variables, fileVariable))) // set, not read
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(testOnly, v) }), found(manual(t), variable))

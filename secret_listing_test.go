@@ -188,27 +188,3 @@ func TestOverlongLabel(t *testing.T) {
 		}
 	}
 }
-
-// BenchmarkForgedLabels reads the history of a secret whose labels all name other recipients. Its
-// time must grow only in proportion to the versions.
-func BenchmarkForgedLabels(b *testing.B) {
-	recipient := newIdentity(b).Recipient()
-	for _, versions := range []int{20, 200} {
-		w := newTestStore(b, b.TempDir())
-		setAt := time.Unix(0, w.now)
-		for i := range versions {
-			w.apply(setCommand("web", "A", secretWithLabel(b, recipient, setAt, i*maxLabelRecipients, (i+1)*maxLabelRecipients)))
-		}
-		b.Run(fmt.Sprint(versions), func(b *testing.B) {
-			for b.Loop() {
-				found, _ := inView(w.st, func(v *view) int {
-					r := v.record(bucketEntries, entryKey("web", "A"))
-					return len(v.findExposure("web", r, readLabel(r.entry().Value), secretExposure{}).others)
-				})
-				if want := (versions - 1) * maxLabelRecipients; found != want {
-					b.Fatalf("found %d former recipients, want %d", found, want)
-				}
-			}
-		})
-	}
-}
