@@ -375,11 +375,8 @@ func TestTerminalEscapes(t *testing.T) {
 // newEncryptedValue encrypts value for a new recipient.
 func newEncryptedValue(t *testing.T, value string) (secret, recipient string) {
 	t.Helper()
-	id, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
-	secret, err = encryptSecret([]age.Recipient{id.Recipient()}, "web", "string", value)
+	id := newIdentity(t)
+	secret, err := encryptSecret([]age.Recipient{id.Recipient()}, "web", "string", value)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -341,6 +341,7 @@ func helpText(t *testing.T) string {
 
 func newIdentity(tb testing.TB) *age.X25519Identity {
 	tb.Helper()
+	//lint:ignore SA1019 This is what "confman -keygen age" generates.
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
 		tb.Fatal(err)

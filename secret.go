@@ -68,6 +68,7 @@ func parseRecipients(list string) (recipients []age.Recipient, err error) {
 		return nil, fmt.Errorf(`%s contains a private key; use the public key (age1...) that "confman -keygen age" prints`, recipientsKey)
 	}
 	for i, key := range splitRecipients(list) {
+		//lint:ignore SA1019 Existing recipients are X25519, which the replacement refuses.
 		r, err := age.ParseRecipients(strings.NewReader(key))
 		if kind := unsupportedKeyKind(key); err != nil && kind != "" {
 			return nil, fmt.Errorf(`entry %d of %s %s, which is not supported; generate a key with "confman -keygen age"`,
@@ -392,6 +393,7 @@ func createIdentityFile(name string) error {
 		return usageErrorf("a private key must not be stored with a node's data; set CONFMAN_AGE_KEY_FILE to another location")
 	}
 
+	//lint:ignore SA1019 age cannot encrypt to a post-quantum key together with existing recipients.
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err

@@ -39,10 +39,7 @@ func checkNoPlaintext(t *testing.T, dirs ...string) {
 func TestServerSideEncryption(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
-	ana, err := age.GenerateX25519Identity()
-	if err != nil {
-		t.Fatal(err)
-	}
+	ana := newIdentity(t)
 	recipients := ana.Recipient().String()
 	wantSecret := func(ns, key, want string) {
 		t.Helper()

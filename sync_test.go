@@ -325,7 +325,7 @@ func TestSyncInvalidSettings(t *testing.T) {
 	t.Parallel()
 	certFile, _ := writeCertificate(t, t.TempDir(), 1)
 	_, otherKey := writeCertificate(t, t.TempDir(), 2)
-	other, _ := age.GenerateX25519Identity()
+	other := newIdentity(t)
 	secret := armoredSecret(t, other.Recipient(), "x")
 	for _, tc := range []struct {
 		arg, reason string
