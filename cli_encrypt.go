@@ -440,11 +440,11 @@ func (c *cli) encryptionAdvice(ns string, names []string, selected secretSelecti
 	if !selected.isUnavailable {
 		return fmt.Sprintf("use -secret=%s to encrypt them", shellQuote(strings.Join(names, ",")))
 	}
-	flags := "-secret"
-	if c.propose {
-		flags = "-propose -secret"
+	advice := fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s%s -secret %s"`, ns, c.proposeArg(), shellArgs(names[0]))
+	if c.revert != nil {
+		advice += ", which makes it permanent"
 	}
-	return fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s %s %s"`, ns, flags, shellArgs(names[0]))
+	return advice
 }
 
 // findPasswords returns the settings that a file would store as new plaintext, although they look

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -116,9 +117,13 @@ func (a authorship) add(e event) {
 		a.redacted[path] = true
 	case change{Value: e.NewValue}.isSecret():
 		l := readLabel(*e.NewValue)
-		if l.setAt.IsZero() {
+		switch {
+		case l.isForeign(e.Namespace): // a ciphertext that was copied without decrypting it
+		case e.Redacted.OldValue: // it may be a re-encryption
+			a.redacted[path] = true
+		case l.setAt.IsZero():
 			a.secrets[path] = true
-		} else if e.OldValue == nil || !l.claimsSameValue(readLabel(*e.OldValue)) {
+		case e.OldValue == nil || !l.claimsSameValue(readLabel(*e.OldValue)):
 			a.secrets[formatTime(l.setAt.UnixNano())] = true
 		}
 	}
@@ -131,7 +136,11 @@ func (c *keyCmd) warnWrittenSecrets(ctx context.Context, principal string, a aut
 		at, _ := time.Parse(time.RFC3339, a.trimmed.Time) // the server has formatted it
 		warnf("the history is incomplete, so %s may know any secret that was set up to %s", principal, formatLocalMinute(at))
 	}
-	if len(a.secrets)+len(a.redacted) == 0 {
+	if len(a.redacted) > 0 {
+		warnf("a redaction has left the history incomplete, so %s may know these keys' values, and any copies: %s",
+			principal, strings.Join(slices.Sorted(maps.Keys(a.redacted)), ", "))
+	}
+	if len(a.secrets) == 0 {
 		return
 	}
 	secrets, _, err := c.cli.listSecrets(ctx, "*")
@@ -139,21 +148,16 @@ func (c *keyCmd) warnWrittenSecrets(ctx context.Context, principal string, a aut
 		warnf("cannot list the secrets that %s wrote: %v", principal, err)
 		return
 	}
-	var written, redacted []string
+	var written []string
 	for _, s := range secrets {
 		path := s.Namespace + "/" + s.Key
 		id := cmp.Or(s.SetAt, &path)
 		if a.secrets[*id] {
 			written = append(written, path)
-		} else if a.redacted[path] {
-			redacted = append(redacted, path)
 		}
 	}
 	if written != nil {
 		warnf("%s wrote or proposed these current secrets: %s; rotate them", principal, strings.Join(written, ", "))
-	}
-	if redacted != nil {
-		warnf("a redaction has left the history incomplete, so %s may know these secrets: %s", principal, strings.Join(redacted, ", "))
 	}
 }
 

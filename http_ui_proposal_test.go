@@ -213,7 +213,7 @@ func TestConsoleProposingActions(t *testing.T) {
 	admin.review()
 	admin.click("Ask a second person")
 	admin.waitText("Propose", "#save")
-	admin.evalString(`window.isOld = true, drafts.clear(), location.reload(), ''`) // or the browser would ask first
+	admin.evalString(`window.isOld = true, Object.defineProperty(drafts, 'size', {value: 0}), location.reload(), ''`) // or the browser would ask first
 	admin.waitFor(`!window.isOld && !!$('review')`)
 	admin.review()
 	s.propose(admin, "LEVEL")

@@ -1932,7 +1932,7 @@ func TestConsoleApplications(t *testing.T) {
 	}
 	p.visit("#/")
 	p.fill("Filter services", service)
-	p.waitText(service+" dev 1 prod 1 1 running Rollout failed", "tbody")
+	p.waitText(service+" dev 1 prod 1 prod 1 running Rollout failed", "tbody")
 	n.put(t, ns, "LEVEL", "2")
 	p.waitGone("Rollout failed")
 }

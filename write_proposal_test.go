@@ -569,8 +569,11 @@ func TestApproverSeesEveryChangedLine(t *testing.T) {
 // TestApproverSeesChangeInLongLine changes one item of a list that is a single line.
 func TestApproverSeesChangeInLongLine(t *testing.T) {
 	t.Parallel()
-	for _, separator := range []string{",", ", ", " ", ";", `","`, "|", ""} {
+	for _, separator := range []string{",", ", ", " ", ";", `","`, "|", ":", ""} {
 		from := strings.ReplaceAll(strings.TrimSpace(numberedLines(200)), "\n", separator)
+		if separator == ";" {
+			from += "\n" // as in a file
+		}
 		to := strings.Replace(from, "host-30", "h€st-30", 1)
 		shown := formatForApprover(difference{"A", &entry{Value: from}, &entry{Value: to}})
 		added := found(shown, `(?m)^  \+ \| (.*)`)

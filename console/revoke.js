@@ -54,15 +54,17 @@ async function secretSteps({principal, through, issuer, claims}) {
       const {oldValue, newValue} = event
       if (event.redacted?.newValue) redacted.add(pathOf(event))
       if (!isSealed(newValue) || isReencryption(oldValue, newValue)) continue
-      written.add(readLabel(newValue)?.setAt ?? pathOf(event))
+      const label = readLabel(newValue)
+      if (label && label.ns !== event.namespace) continue
+      if (event.redacted?.oldValue) redacted.add(pathOf(event))
+      else written.add(label?.setAt ?? pathOf(event))
     }
   }
   const isWritten = secret => written.has(secret.setAt ?? pathOf(secret))
-  const step = (text, list) => list.length > 0 && h('li', h('p', text, mono(list.map(pathOf).join(', ')), '.'))
+  const step = (text, list) => list.length > 0 && h('li', h('p', text, mono(list.join(', ')), '.'))
   return [
-    step(`Rotate the secrets that ${principal} wrote or proposed: `, secrets.filter(isWritten)),
-    step(`${principal} may also know these secrets, whose history is redacted: `,
-      secrets.filter(secret => !isWritten(secret) && redacted.has(pathOf(secret)))),
+    step(`Rotate the secrets that ${principal} wrote or proposed: `, secrets.filter(isWritten).map(pathOf)),
+    step(`${principal} may also know the values of these redacted keys, and any copies: `, [...redacted].sort()),
     isTrimmed && h('li', h('p', `Retention has left the history incomplete, so ${principal} may know older secrets.`)),
   ]
 }
