@@ -61,7 +61,7 @@ func TestSetTerminalDiff(t *testing.T) {
 	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "CI=true") // suppress the offer to encrypt passwords
 	const ns = "set-shows"
-	passwordNote := regexp.MustCompile(`confman: .*(-secret=|are not encrypted).*\n`)
+	passwordNote := regexp.MustCompile(`confman: .*(-secret|are not encrypted).*\n`)
 	check := func(want string, args ...string) {
 		t.Helper()
 		code, out := s.runInTerminal(nil, append([]string{"set", ns}, args...)...)

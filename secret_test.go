@@ -283,7 +283,7 @@ func TestOfferEncryption(t *testing.T) {
 
 	// There is no prompt in a script, with -y, or in CI.
 	s.okWithStderr("use -secret=SMTP_PASS", "SMTP_PASS=visible\n", "set", "script")
-	wantNoPrompt("-secret=SMTP_PASS", "set", "quiet", "SMTP_PASS=visible", "-y")
+	wantNoPrompt("-secret SMTP_PASS", "set", "quiet", "SMTP_PASS=visible", "-y")
 	s.env = append(s.env, "CI=true")
 	wantNoPrompt("", "set", "ci", "SMTP_PASS=visible")
 

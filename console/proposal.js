@@ -62,7 +62,7 @@ function summarize(/** @type {Proposal} */ {changes = [], secrets = [], encrypts
   const replaced = new Set(changes.filter(({from}) => isSealed(from?.value)).map(({key}) => variableName(key)))
   const exposed = changes.filter(({key, to}) => to && !isSealed(to.value) && replaced.has(variableName(key)))
   const deleted = changes.filter(({from, to}) => isSealed(from?.value) && !to)
-  const isOlder = ({findings}) => findings?.some(({code}) => code === 'older')
+  const isOlder = secret => secret.findings?.some(({code}) => code === 'older')
   const risk = (text, items) => items.length > 0 && [` ${text} `, mono(listKeys(items.map(({key}) => key))), '.']
   const risks = [
     risk('Restores an older', secrets.filter(isOlder)),
