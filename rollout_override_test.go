@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/go-json-experiment/json"
+	"golang.org/x/sync/errgroup"
 )
 
 // writeNow sends a request, which is "METHOD PATH BODY" with NS for the namespace, with ?now.
@@ -90,6 +91,38 @@ func TestOverrideRepeats(t *testing.T) {
 			}
 			p.wantOverridden(true)
 		})
+	}
+}
+
+// TestOverridePreviewDuringWrite races a conditional dry run against a write to another key. It
+// succeeds before that write, and fails its precondition afterwards. No order gives a conflict.
+func TestOverridePreviewDuringWrite(t *testing.T) {
+	t.Parallel()
+	const ns = "now-overtaken"
+	n := sharedNode(t)
+	n.put(t, ns, "A", "1")
+	p := playInstance(t, n, n.addKey(t, ns, "app", ns), ns)
+	preview := n.url + "/api/v1/batch/" + ns + "?now&dry-run"
+	for range 20 {
+		p.until(func(groupView) bool { return true }) // stay in the group
+		etag := n.request(t, "GET", namespacePath(ns), "").header.Get("ETag")
+		var previews errgroup.Group
+		previews.Go(func() error {
+			for {
+				resp, err := do("POST", preview, adminKey, `{"changes":{"A":{"value":"2"}}}`, "If-Match", etag)
+				if err != nil || resp.status == http.StatusPreconditionFailed {
+					return err
+				}
+				if resp.status != http.StatusOK && resp.status != http.StatusServiceUnavailable {
+					return fmt.Errorf("got %v, want 200 or 412", resp)
+				}
+			}
+		})
+		n.put(t, ns, "LATE", "1")
+		if err := previews.Wait(); err != nil {
+			t.Fatal(err)
+		}
+		n.delete(t, ns, "LATE")
 	}
 }
 
