@@ -63,7 +63,7 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 }
 
 // errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
-var errPeerTooOld = errors.New("upgrade the cluster through each release up to 651188fa first, or stop all nodes and start this version on their data")
+var errPeerTooOld = errors.New("upgrade the cluster through each release up to c358db7 first, or stop all nodes and start this version on their data")
 
 // check compares this node's history with a peer's, and returns an error if they are known to differ
 // or the peer is too old. Only different hashes at a revision that both nodes hold are proof. If the
