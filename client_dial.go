@@ -24,6 +24,7 @@ import (
 // CONFMAN_CA.
 func (c *apiClient) configure(login savedLogin) error {
 	base := http.DefaultTransport.(*http.Transport).Clone()
+	base.TLSClientConfig = nil // the default one offers HTTP/2, whatever Protocols allows
 	dialer := &hostDialer{resolve: net.DefaultResolver.LookupIPAddr}
 	base.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		return c.dial(ctx, dialer, network, address)
@@ -63,6 +64,12 @@ type clusterIdentity struct {
 
 // smallestURL names the files that exist once for a cluster.
 func (id clusterIdentity) smallestURL() string { return slices.Min(id.urls) }
+
+// namedCAs returns the caHashes of the login's certificates and of those in CONFMAN_CA.
+func (c *apiClient) namedCAs() []string {
+	t := c.http.Transport.(*trustTransport)
+	return append(caHashes(t.saved), *t.fileCAs.Load()...)
+}
 
 // pinnedCAs returns the hashes of the CAs that the user has specified for the cluster.
 func (c *apiClient) pinnedCAs() []string {
@@ -159,7 +166,7 @@ func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Ce
 
 	anonymous := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
 	anonymous.preferredAt = c.preferredAt // its ping would count as a failed authentication
-	_, err := anonymous.do(ctx, newGetRequest("/api"))
+	_, err := anonymous.do(ctx, newGetRequest("/api/"))
 	if _, responded := errors.AsType[*apiError](err); err != nil && !responded { // a 404 is expected
 		return nil, err
 	}

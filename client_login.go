@@ -460,7 +460,8 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 }
 
 // discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it
-// returns none, because anyone on the network path could forge the list.
+// returns none, because anyone on the network path could forge the list. Nor does it if only a proxy
+// has TLS, because a request to a node would expose the API key.
 func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []string, err error) {
 	if !allHTTPS(known) {
 		return nil, nil
@@ -468,6 +469,9 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	ctx, cancel := withSilenceTimeout(ctx, probeTimeout)
 	defer cancel()
 	cluster, err := c.getCluster(ctx)
+	if cluster.PlainHTTP {
+		return nil, err
+	}
 	for _, n := range cluster.Nodes {
 		nodeURL := "https://" + hostPort(n.Address, n.APIPort)
 		behindProxy := isLoopback(n.Address) && !isLoopbackURL(known[0])

@@ -480,7 +480,7 @@ func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 		caFlag = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
 	}
 	key := cfg.Auth.ApiKeys[0].Key
-	fmt.Fprintf(w, "admin key %s, saved in %s\nopen %s\n", key, path, signInLink(baseURL, key, chain))
+	fmt.Fprintf(w, "admin key %s, saved in %s\nopen %s\n", key, path, signInLink(baseURL, key, linkPin(chain, nil)))
 	if isWindows { // the example needs a POSIX shell
 		fmt.Fprintf(w, "run \"%s -h\" to list the commands\n", programName())
 		return

@@ -680,7 +680,13 @@ func (s *server) getCluster(c *request) error {
 	c.untimed = true // an unreachable node makes the request slow
 	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
-	return c.sendJSON(http.StatusOK, clusterStatus{s.node.leaderID(), s.node.term(), s.store.applied().Revision, s.node.members.rows(c.r.Context(), all...)})
+	return c.sendJSON(http.StatusOK, clusterStatus{
+		LeaderID:  s.node.leaderID(),
+		Term:      s.node.term(),
+		Revision:  s.store.applied().Revision,
+		Nodes:     s.node.members.rows(c.r.Context(), all...),
+		PlainHTTP: s.cfg.Tls.Cert == "",
+	})
 }
 
 // putNode adds a node to the cluster, or changes its address or whether it votes.

@@ -66,13 +66,15 @@ function stayNotice() {
 }
 
 function notReadyNotice() {
-  const {health: {isSilent, stalenessMs, node, reason}, cluster: {nodes}} = state
+  const {health: {isSilent, stalenessMs, node, reason}, cluster: {nodes, plainHttp}} = state
   const down = nodes.filter(node => !isReachable(node)).map(({id}) => id)
   const cause = isSilent || !down.length ? `${node || 'The node'}: ${reason}.`
     : `${down.join(' and ')} ${down.length > 1 ? 'are' : 'is'} unreachable.`
   const age = !isSilent && stalenessMs > 0 ? `The data shown is up to ${duration(stalenessMs)} old.`
     : 'The data shown may be stale.'
-  const alternatives = isSilent ? nodes.filter(other => other.id !== node && isReachable(other)) : []
+  const isBehindTLSProxy = plainHttp && location.protocol === 'https:'
+  const alternatives = isSilent && !isBehindTLSProxy ? nodes.filter(other => other.id !== node && isReachable(other))
+    : []
   const title = h('b', quorum().isLost ? 'No quorum. ' : 'Not ready. ')
   const link = other =>
     h('a.button.small', {href: `${originOf(other)}/${location.hash}`, target: '_blank', rel: 'opener'},
