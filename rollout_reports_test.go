@@ -661,6 +661,47 @@ func TestExitWithdrawsReport(t *testing.T) {
 	newShell(t, adminKey, n).wantExit(0, "", "set "+ns+" LEVEL=4 -wait 2m -rollback")
 }
 
+// TestExitWinsAcrossNodes sends the reports of an instance to one node after another, as a load
+// balancer does.
+func TestExitWinsAcrossNodes(t *testing.T) {
+	t.Parallel()
+	c, ns := sharedCluster(t), "exit-across-nodes"
+	c.nodes[0].put(t, ns, "LEVEL", "1")
+	c.waitWriteApplied(c.nodes[0].request(t, "GET", keyPath(ns, "LEVEL")+"?consistent", ""))
+	report := func(n *node, fields string) {
+		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", `{"state":"running","name":"node@web1",`+fields+`}`)
+	}
+	for _, n := range c.nodes {
+		eventually(t, waitTimeout, func() error { // reports expire, and a slow peer is omitted
+			report(c.nodes[0], `"id":"gone"`)
+			report(c.nodes[1], `"id":"gone","exited":true`)
+			report(c.nodes[2], `"id":"gone"`)
+			report(c.nodes[2], `"id":"stays"`)
+			if got := n.listPrograms(t, ns); len(got) != 1 || got[0].ID != "stays" {
+				return fmt.Errorf("%s lists %+v, want only the instance that stays", n.id, got)
+			}
+			return nil
+		})
+	}
+}
+
+// TestExitsOnlyOnRequest checks that an older peer, which would list an exit, receives none, and that
+// an exit outlives a report that another node has received later.
+func TestExitsOnlyOnRequest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var registry programRegistry
+		registry.register("web", "ops", programReport{ID: "gone", Exited: true}, 1)(false)
+		if got, _ := registry.handleListRPC(t.Context(), url.Values{"namespace": {"web"}}); len(got.([]programEntry)) != 0 {
+			t.Errorf("an older peer gets %+v, want nothing", got)
+		}
+		time.Sleep(programTTL + longPollWait)
+		if got, _ := registry.handleListRPC(t.Context(), url.Values{"namespace": {"web"}, "exited": {""}}); len(got.([]programEntry)) != 1 {
+			t.Errorf("got %+v, want the exit", got)
+		}
+	})
+}
+
 // TestBidiControls checks that they are replaced in what an instance says, and kept in a value.
 func TestBidiControls(t *testing.T) {
 	t.Parallel()
