@@ -707,8 +707,16 @@ func (i issuerConfig) httpClient() *http.Client {
 		}
 		return i.checkDowngrade("redirect", via[0].URL.String(), next.URL.String())
 	}
-	return &http.Client{Timeout: 5 * time.Second, CheckRedirect: checkRedirect}
+	return &http.Client{Transport: issuerTransport, Timeout: 5 * time.Second, CheckRedirect: checkRedirect}
 }
+
+// issuerTransport uses a new connection for each request. A firewall may silently drop an idle one, and
+// HTTP/2 would keep using it after a timeout.
+var issuerTransport = func() *http.Transport {
+	t := http.DefaultTransport.(*http.Transport).Clone()
+	t.DisableKeepAlives = true
+	return t
+}()
 
 func (i issuerConfig) readFileOrURL(source string) ([]byte, error) {
 	if !isHTTPURL(source) {

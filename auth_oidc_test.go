@@ -797,6 +797,31 @@ func TestIssuerDowngrade(t *testing.T) {
 	}
 }
 
+// TestProviderConnectionDropped has a firewall forget every connection to an HTTP/2 provider after a
+// login, without telling either end.
+func TestProviderConnectionDropped(t *testing.T) {
+	t.Parallel()
+	p := &fakeProvider{fakeIssuer: newFakeIssuer(t), exchanges: map[string]int{}}
+	var firewallState sync.Map // the client address of a connection, to the number of its login
+	var logins atomic.Int32
+	proxy := startTLSProxy(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if opened, _ := firewallState.LoadOrStore(r.RemoteAddr, logins.Load()); opened != logins.Load() {
+			<-r.Context().Done()
+			return
+		}
+		p.ServeHTTP(w, r)
+	}))
+	p.url = proxy.url
+	f := &sessionFixture{t: t, provider: p, c: newCluster(t, 1)}
+	f.c.nodes[0].env = append(f.c.nodes[0].env, "SSL_CERT_FILE="+proxy.rootFile)
+	f.start()
+	f.transport = &http.Transport{TLSClientConfig: transport.TLSClientConfig.Clone(), DisableKeepAlives: true}
+	for range 2 {
+		f.want("login", f.session(f.code("dev")), "dev")
+		logins.Add(1)
+	}
+}
+
 // Tests of the permissions of SSO sessions, and how sessions end.
 
 // A sessionFixture is a single node at which ana@acme.com can sign in. Its API keys give each of

@@ -135,6 +135,7 @@ func (g *githubTokenSource) fetch() (string, error) {
 	query.Set("audience", g.audience)
 	req.URL.RawQuery = query.Encode()
 	req.Header.Set("Authorization", "Bearer "+g.requestToken)
+	req.Close = true // a firewall may silently drop an idle connection
 	resp, err := (&http.Client{Timeout: failoverTimeout}).Do(req)
 	if err != nil {
 		return "", networkCause(err)
