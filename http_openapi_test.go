@@ -778,6 +778,7 @@ var extraHeaderRules = []struct {
 	{"Referrer-Policy", `no-referrer`, `^((200|304) GET /(console/\S*)?|303 .*) `, true},
 	{"Content-Encoding", `gzip`, `^200 GET /swagger/`, false},
 	{"Cache-Control", `no-cache`, staticResponses, true},
+	{"Cache-Control", `no-store, no-transform`, ` text/event-stream$`, true},
 	{"Cache-Control", `no-store`, ``, true},
 	{"Connection", `.*`, ``, false},
 	{"Content-Length", `\d+`, ``, false},

@@ -241,8 +241,9 @@ func (s *server) streamEvents(c *request) error {
 		h["Confman-Start-Hash"] = []string{startHash}
 	}
 	h["Content-Type"] = []string{"text/event-stream"}
-	h["X-Accel-Buffering"] = []string{"no"} // asks proxies not to buffer events
-	h["Connection"] = []string{"close"}     // the connection is not reused after a stream
+	h["Cache-Control"] = []string{"no-store, no-transform"} // a proxy that compresses holds events back
+	h["X-Accel-Buffering"] = []string{"no"}                 // asks proxies not to buffer events
+	h["Connection"] = []string{"close"}                     // the connection is not reused after a stream
 	c.extendDeadline(0)
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)

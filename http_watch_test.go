@@ -465,9 +465,9 @@ func TestStreamParameters(t *testing.T) {
 			t.Errorf("%s after %q: got %s, want %s", tc.path, tc.id, got, tc.want)
 		}
 		h := resp.header
-		if resp.status == 200 && (h.Get("Cache-Control") != "no-store" || h.Get("Confman-Revision") != "7" ||
+		if resp.status == 200 && (h.Get("Cache-Control") != "no-store, no-transform" || h.Get("Confman-Revision") != "7" ||
 			h.Get("Confman-Staleness-Ms") == "") {
-			t.Errorf("%s: got headers %v, want no-store, revision 7 and the staleness", tc.path, h)
+			t.Errorf("%s: got headers %v, want no-store and no-transform, revision 7 and the staleness", tc.path, h)
 		}
 	}
 	resp := serveGet(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
