@@ -216,6 +216,24 @@ func TestRestoreErrors(t *testing.T) {
 	}
 }
 
+// TestBackupSkipsFullNode checks that the command tries the next address if a node lacks disk space.
+func TestBackupSkipsFullNode(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	proxy := newNodeProxy(t, n)
+	full, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/api/v1/backup" {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Confman-Node", "full")
+		w.WriteHeader(http.StatusInsufficientStorage)
+		fmt.Fprint(w, `{"detail":"free some space"}`)
+	})
+	newShell(t, adminKey, &node{url: full}, n).wantPrefix("revision ", "backup", "file")
+	newShell(t, adminKey, &node{url: full}, &node{url: full + "/"}).mustFail(1, "free some space", "backup", "file")
+}
+
 // TestRestoreDropsReverts checks that scheduled reverts do not carry over to a restored cluster.
 func TestRestoreDropsReverts(t *testing.T) {
 	t.Parallel()
