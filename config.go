@@ -893,6 +893,11 @@ func (nodeSecret) Format(w fmt.State, _ rune) { io.WriteString(w, "(secret)") }
 // hostPort is net.JoinHostPort for a numeric port.
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
+// addNodeCommand returns the command line with which an operator adds a node to the cluster.
+func addNodeCommand(n nodeConfig) string {
+	return "confman node add " + n.Id + " " + shellQuote(formatNodeAddress(n))
+}
+
 // formatNodeAddress returns ADDRESS:APIPORT:RAFTPORT, with an IPv6 address in brackets.
 func formatNodeAddress(n nodeConfig) string {
 	return fmt.Sprintf("%s:%d", hostPort(n.Address, n.ApiPort), n.RaftPort)

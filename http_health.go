@@ -89,9 +89,9 @@ func (s *server) notReadyReason(r readiness) string {
 	case r.LeaderID == "":
 		return cmp.Or(waitReason, "no leader is known")
 	case r.StalenessMs < 0:
-		return "not yet synchronized with the leader"
+		return cmp.Or(n.readIndex.syncFailure(), "not yet synchronized with the leader")
 	case r.StalenessMs > int64(s.cfg.Cluster.MaxStaleness):
-		return "too far behind the leader"
+		return cmp.Or(n.readIndex.syncFailure(), "too far behind the leader")
 	case !s.auth.keysSynced.Load():
 		return "loading API keys"
 	}

@@ -112,6 +112,7 @@ func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api htt
 	}
 
 	n.network = newNetwork(n.id, ln, n.peers.addresses, logger)
+	n.network.node = n
 	if err := n.network.setSecrets(cfg.secrets); err != nil {
 		return nil, err
 	}

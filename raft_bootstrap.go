@@ -58,15 +58,15 @@ func (b *bootstrapper) run() error {
 			return b.bootstrap(s.statuses)
 		case joinCluster:
 			b.sawData = true
-			index, err := b.node.peers.requestJoin(s.statuses)
+			term, index, err := b.node.peers.requestJoin(s.statuses)
 			if index > 0 {
 				b.node.log.Info("joining the cluster as a nonvoter")
-				return b.node.identity.recordStart(nil, index)
+				return b.join(term, index)
 			}
 			if err != nil {
 				reason += fmt.Sprintf(": %v", err)
 			} else {
-				reason += "; this node is not a member, so add it with: " + b.addNodeCommand()
+				reason += "; this node is not a member, so add it with: " + addNodeCommand(b.node.cfg.self())
 			}
 		}
 
@@ -79,6 +79,16 @@ func (b *bootstrapper) run() error {
 			return b.node.ctx.Err()
 		}
 	}
+}
+
+// join records this node's admission by a leader. The node starts Raft in that leader's term, so that a
+// leader on the other side of a restore cannot claim it first.
+func (b *bootstrapper) join(term, index uint64) error {
+	if err := b.node.logs.SetUint64([]byte("CurrentTerm"), term); err != nil {
+		return err
+	}
+	b.node.network.closeIdleConnections() // the survey has dialed both sides
+	return b.node.identity.recordStart(nil, index)
 }
 
 // bootstrapGrace is how long an empty node waits for all of its peers before a quorum is enough.
@@ -194,12 +204,6 @@ func (b *bootstrapper) bootstrap(statuses map[string]nodeStatus) error {
 		return fmt.Errorf("bootstrap a cluster in %s: %w", b.node.disk.dir, err)
 	}
 	return nil
-}
-
-// addNodeCommand returns the command line with which an operator adds this node to the cluster.
-func (b *bootstrapper) addNodeCommand() string {
-	self := b.node.cfg.self()
-	return "confman node add " + self.Id + " " + shellQuote(formatNodeAddress(self))
 }
 
 // catchingUp reports whether this node joined with an empty disk and still lacks entries that it

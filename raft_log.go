@@ -615,7 +615,7 @@ func (f raftFiles) verify() error {
 		return f.incomplete("the Raft term is missing (%w)", termErr)
 	}
 	if isEmpty && hasTerm && !hasVote {
-		// The node crashed during bootstrap, which writes the term first. It is still empty.
+		// The node stopped while it bootstrapped or joined, which writes the term first. It is still empty.
 		return f.logs.SetUint64([]byte("CurrentTerm"), 0)
 	}
 	return nil

@@ -259,9 +259,15 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		if statuses[m.Id].Full {
 			row.Problems = append(row.Problems, "low disk space")
 		}
-		if conflict := ms.node.histories.conflict(m.Id); errors.Is(conflict, errPeerTooOld) {
+		if failure := statuses[m.Id].SyncFailure; failure != "" {
+			row.Problems = append(row.Problems, failure)
+		}
+		switch conflict := ms.node.histories.conflict(m.Id); {
+		case errors.Is(conflict, errPeerTooOld):
 			row.Problems = append(row.Problems, "too old; upgrade it")
-		} else if conflict != nil {
+		case errors.As(conflict, new(*acrossRestoreError)):
+			row.Problems = []string{"in another cluster, on the other side of a restore"}
+		case conflict != nil:
 			row.Problems = append(row.Problems, "different history from "+ms.node.id)
 		}
 		row.Warnings = append(row.Warnings, clockWarnings(skews[m.Id])...)
@@ -366,7 +372,7 @@ func (ms *membership) warnIfConfigDiffers(members []string) error {
 // seekLeader asks the leader to resume replication to this node. The leader may have stopped
 // because this node's address changed or because it was removed.
 func (ms *membership) seekLeader() {
-	index, err := ms.node.peers.requestJoin(ms.node.peers.statuses(ms.node.ctx, ms.known()))
+	_, index, err := ms.node.peers.requestJoin(ms.node.peers.statuses(ms.node.ctx, ms.known()))
 	if err != nil {
 		ms.waitReason.Store(new("no leader is known: " + err.Error()))
 		return
@@ -433,6 +439,9 @@ func (ms *membership) reconcileMember(current member, status nodeStatus) error {
 	if !moved && !demote && !promote {
 		return nil
 	}
+	if err := ms.node.peers.checkMove(reported.nodeConfig); err != nil {
+		return err
+	}
 
 	ms.changeMu.Lock()
 	defer ms.changeMu.Unlock()
@@ -495,6 +504,9 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		return ms.node.store.applied().index, nil
 	}
 
+	if err := ms.node.peers.checkMove(reported.nodeConfig); err != nil {
+		return nil, err
+	}
 	status, err = ms.node.peers.statusAtAllAddresses(ctx, reported, q.Get("identity"))
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -326,6 +327,49 @@ func TestNodeCommand(t *testing.T) {
 	if log := s.mustRun("log"); !strings.Contains(log, "retired") {
 		t.Errorf("the audit log lacks the comment:\n%s", log)
 	}
+}
+
+// TestStatusOfCutOffNode checks what is reported about a follower that cannot connect to its leader, and
+// that the view of a node without any peer does not pass for the loss of the quorum.
+func TestStatusOfCutOffNode(t *testing.T) {
+	t.Parallel()
+	c, proxies := newLinkedCluster(t, nil, withConfig("Cluster", "MaxStaleness", 3000))
+	c.start()
+	leader, followers := c.roles()
+	cutOff := followers[0]
+	toLeader := proxies[[2]string{cutOff.id, leader.id}]
+	toLeader.update(func() { toLeader.to = fmt.Sprint("127.0.0.1:", freePort(t)) })
+	toLeader.closeConns()
+	eventually(t, waitTimeout, func() error {
+		if c.leader() != leader { // an election can happen at any time
+			leader.moveLeader(t, leader)
+		}
+		if _, st, err := cutOff.status(); err != nil || !strings.Contains(st.Reason, "request to node "+leader.id) {
+			return fmt.Errorf("got %+v (%v), want a reason that names the failed request", st, err)
+		}
+		return nil
+	})
+	newShell(t, readerKey, followers[1]).waitForStatusOutput(1, `^`+cutOff.id+` .*request to node `+leader.id)
+	toLeader.update(func() { toLeader.to = leader.raft })
+
+	proxies.partition(cutOff, true)
+	s := newShell(t, readerKey, cutOff, leader, followers[1])
+	eventually(t, waitTimeout, func() error {
+		code, stdout, stderr := s.run("", "status", "-json")
+		var report struct {
+			Server          string
+			Healthy, Quorum bool
+		}
+		json.Unmarshal([]byte(stdout), &report)
+		hasOtherView := report.Quorum && report.Server != cutOff.url && strings.Contains(stderr, cutOff.url)
+		if code != 1 || report.Healthy || !hasOtherView || strings.Contains(stderr, "writes fail") {
+			return fmt.Errorf("got exit code %d, %s%s; want 1, and the view of a node with a quorum", code, stdout, stderr)
+		}
+		return nil
+	})
+	newShell(t, readerKey, cutOff).waitForStatusOutput(1, `only `+cutOff.url+` .*no quorum`)
+	proxies.partition(cutOff, false)
+	c.waitReady()
 }
 
 func TestStatusLowDisk(t *testing.T) {

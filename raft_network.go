@@ -41,6 +41,9 @@ type network struct {
 	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
 
+	// If node is set, dialAny lets it choose among the addresses of a peer.
+	node *raftNode
+
 	raftStarted       atomic.Bool               // whether Raft is accepting connections
 	lastEarlyDial     atomic.Int64              // last Raft connection before that, in Unix nanoseconds
 	lastRaftAccept    atomic.Pointer[time.Time] // when the latest Raft connection was accepted
@@ -113,6 +116,20 @@ func (nw *network) setSecrets(secrets []nodeSecret) error {
 		}
 	}
 	return nil
+}
+
+// closeIdleConnections makes the next RPCs and forwarded writes dial again.
+func (nw *network) closeIdleConnections() {
+	nw.rpcTransport.Load().CloseIdleConnections()
+	nw.forwardTransport.Load().CloseIdleConnections()
+}
+
+// term returns the term of this node, or 0 if it has none.
+func (nw *network) term() uint64 {
+	if nw.node == nil {
+		return 0
+	}
+	return nw.node.term()
 }
 
 // newTransport returns an HTTP transport for URLs whose host is a node ID.
@@ -265,11 +282,13 @@ func (a nodeAddr) String() string { return string(a) }
 
 // dial connects to a node at any of its known addresses.
 func (nw *network) dial(ctx context.Context, protocol, id string) (net.Conn, error) {
-	return nw.dialAny(ctx, protocol, id, nw.addresses(id))
+	return nw.dialAny(ctx, protocol, id, nw.addresses(id), nw.term())
 }
 
 // dialAny dials all addresses concurrently and returns the first connection that reaches the node.
-func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses []string) (net.Conn, error) {
+// Several addresses may lead to different processes. It then takes only the member of the cluster that is
+// in the given term, unless that is 0.
+func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses []string, term uint64) (net.Conn, error) {
 	if len(addresses) == 0 {
 		return nil, fmt.Errorf("dial node %s: no known address", id)
 	}
@@ -287,6 +306,12 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 		if err := c.clientHandshake(ctx, protocol, id); err != nil {
 			raw.Close()
 			return nil, fmt.Errorf("%s: %w", address, err)
+		}
+		if len(addresses) > 1 && term > 0 {
+			if err := nw.node.peers.checkAddress(ctx, id, address, term); err != nil {
+				c.Close()
+				return nil, err
+			}
 		}
 		if connected.Swap(true) { // another address won the race
 			c.Close()

@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -40,7 +41,11 @@ type peerRequest struct {
 	id, path  string
 	timeout   time.Duration // if 0, only the context limits the request
 	addresses []string      // if set, dial these instead of using a pooled connection
+	term      uint64        // of the sender's cluster; defaults to this node's
 }
+
+// headerTerm carries the sender's term in each RPC and forwarded write. Older nodes omit it.
+const headerTerm = "Confman-Term"
 
 // send sends an RPC and decodes the response into out.
 func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err error) {
@@ -54,10 +59,11 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err erro
 		ctx, cancel = context.WithTimeout(ctx, rpc.timeout)
 		defer cancel()
 	}
+	term := cmp.Or(rpc.term, nw.term())
 	transport := nw.rpcTransport.Load()
 	if rpc.addresses != nil {
 		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return nw.dialAny(ctx, "http", rpc.id, rpc.addresses)
+			return nw.dialAny(ctx, "http", rpc.id, rpc.addresses, term)
 		}
 		transport = &http.Transport{DisableKeepAlives: true, DialContext: dial}
 	}
@@ -65,6 +71,7 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err erro
 	if err != nil {
 		return err
 	}
+	req.Header.Set(headerTerm, strconv.FormatUint(term, 10))
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return err
@@ -141,6 +148,8 @@ type nodeStatus struct {
 	LogLost bool   `json:"logLost,omitzero"` // see errLogLost; Stuck is then set too
 	Largest string `json:"largest,omitzero"` // with Full; see disk.largestFile
 
+	SyncFailure string `json:"syncFailure,omitzero"` // see readIndex.syncFailure
+
 	Knows    []opName `json:"knows"`    // see gatedOps
 	KnowsApp bool     `json:"knowsApp"` // the role app; a leader of 2d1cdcc asks for it
 
@@ -148,37 +157,15 @@ type nodeStatus struct {
 	receivedAt time.Time // by this node's clock
 }
 
+// config returns the node's entry in its own configuration file.
+func (s nodeStatus) config() nodeConfig { return nodeConfig{s.ID, s.Address, s.APIPort, s.RaftPort} }
+
 // A peerClient queries other nodes and keeps track of where they can be reached.
 type peerClient struct {
 	node       *raftNode
 	identities sync.Map // node ID to the directory identity in its latest status
-	moved      sync.Map // node ID to member, for nodes that have reported a new address
-}
-
-// addresses returns the candidate addresses of a node: from the configuration file, from the Raft
-// configuration, and from the node itself.
-func (p *peerClient) addresses(id string) (addrs []string) {
-	candidates := p.node.members.known()
-	if m, ok := p.moved.Load(id); ok {
-		candidates = append(candidates, m.(member))
-	}
-	for _, m := range candidates {
-		locatesNode := m.Id == id && m.Address != ""
-		if locatesNode && !slices.Contains(addrs, m.raftAddr()) {
-			addrs = append(addrs, m.raftAddr())
-		}
-	}
-	return addrs
-}
-
-// recordMove remembers the new address of a known node. This cannot wait for a change to the Raft
-// configuration, because the cluster may have no quorum until the node is reachable again.
-func (p *peerClient) recordMove(from member, identity uint64) {
-	known, ok := p.identities.Load(from.Id)
-	isSameNode := ok && known == identity
-	if isSameNode && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
-		p.moved.Store(from.Id, from)
-	}
+	moved      sync.Map // node ID to the nodeConfig that acceptMove has last accepted
+	clones     sync.Map // node ID to the nodeConfig whose refusal checkMove has last logged
 }
 
 // withSender adds this node's address and directory identity, and a revision, to an RPC path.
@@ -190,15 +177,43 @@ func (p *peerClient) withSender(path string, revision uint64) string {
 	}.Encode()
 }
 
+// statusPath returns the path of the /node RPC. A leader adds its term as "leads" for a member, which
+// receives no Raft RPC from it if it has formed another cluster.
+func (p *peerClient) statusPath(id string, revision uint64) string {
+	path := p.withSender("/node", revision)
+	term := p.node.leaderTerm.Load()
+	if !p.node.isLeader() {
+		return path
+	}
+	if m, ok := p.node.members.get(id); ok && m.hasJoined() {
+		return path + "&leads=" + strconv.FormatUint(term, 10)
+	}
+	return path
+}
+
 // status returns the status of a node, which may be this one. Unless revision is 0, the status
-// includes the hash at that revision.
+// includes the hash at that revision. It fails for a node on the other side of a restore.
 func (p *peerClient) status(ctx context.Context, id string, revision uint64) (nodeStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	return p.awaitStatus(ctx, id, revision)
+}
+
+// awaitStatus is status without a timeout of its own.
+func (p *peerClient) awaitStatus(ctx context.Context, id string, revision uint64) (status nodeStatus, err error) {
 	if id == p.node.id {
 		return p.node.localStatus("", 0, revision)
 	}
-	var status nodeStatus
-	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: rpcTimeout}
-	if err := p.node.network.send(ctx, rpc, &status); err != nil {
+	if err := p.node.network.send(ctx, peerRequest{id: id, path: p.statusPath(id, revision)}, &status); err != nil {
+		return nodeStatus{}, err
+	}
+	err = p.node.histories.checkTerm(id, status.Term)
+	if err != nil && len(p.addresses(id)) > 1 {
+		// The connection predates the other address, where the real member may be.
+		p.node.network.closeIdleConnections()
+		return nodeStatus{}, fmt.Errorf("the connection to node %s led to another cluster", id)
+	}
+	if err != nil {
 		return nodeStatus{}, err
 	}
 	p.identities.Store(id, status.Identity)
@@ -219,52 +234,35 @@ func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]no
 
 // statusAt returns the status of a node at a specific address, which need not be a known one.
 func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (status nodeStatus, err error) {
-	rpc := peerRequest{id: id, path: p.withSender("/node", 0), timeout: timeout, addresses: []string{address}}
+	rpc := peerRequest{id: id, path: p.statusPath(id, 0), timeout: timeout, addresses: []string{address}}
 	err = p.node.network.send(ctx, rpc, &status)
 	return status, err
 }
 
-// statusAtAllAddresses queries a node at each of its candidate addresses. One node must not be
-// credited with what another has stored, so it fails if any response has the same ID but a
-// different directory identity.
-func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
-	found := false
-	query := func(address string) (nodeStatus, error) { return p.statusAt(ctx, m.Id, address, unpooledRPCTimeout) }
-	for r := range fanOut(uniqueStrings(p.addresses(m.Id), []string{m.raftAddr()}), query) {
-		if r.err != nil {
-			err = r.err
-			continue
-		}
-		if strconv.FormatUint(r.value.Identity, 10) != identity {
-			return nodeStatus{}, fmt.Errorf("another node at %s also has the ID %s; stop one of them", r.target, m.Id)
-		}
-		status, found = r.value, true
-	}
-	if found {
-		return status, nil
-	}
-	return nodeStatus{}, err
-}
-
-// requestJoin asks the leader, as named in the peers' statuses, to start replicating to this node.
-// It returns the leader's applied index, or 0 and no error if this node is not a member.
-func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (index uint64, err error) {
+// requestJoin asks the leader, as named in the peers' statuses, to start replicating to this node. If
+// those are from both sides of a restore, it asks only the side with the later term. It returns the
+// leader's term and applied index. The index is 0, without an error, if this node is not a member.
+func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (term, index uint64, err error) {
 	var leader member
-	var term uint64
+	var latestTerm uint64
 	for _, s := range statuses {
+		latestTerm = max(latestTerm, s.Term)
 		if m := parseMember(s.Leader); m.Id != "" && s.Term >= term {
 			leader, term = m, s.Term
 		}
 	}
 	if leader.Id == "" || leader.Id == p.node.id {
-		return 0, errors.New("no reachable node knows a leader")
+		return 0, 0, errors.New("no reachable node knows a leader")
+	}
+	if isAcrossRestore(term, latestTerm) {
+		return 0, 0, fmt.Errorf("node %s leads the cluster from before a restore, and the restored one has no leader", leader.Id)
 	}
 
 	err = p.node.network.send(p.node.ctx, peerRequest{
 		id: leader.Id, path: p.withSender("/join", 0), timeout: 2*p.node.cfg.requestTimeout() + unpooledRPCTimeout,
-		addresses: append(p.addresses(leader.Id), leader.raftAddr()),
+		addresses: uniqueStrings(p.addresses(leader.Id), []string{leader.raftAddr()}), term: term,
 	}, &index)
-	return index, err
+	return term, index, err
 }
 
 // keyCount returns the number of keys on a node.
@@ -309,9 +307,14 @@ func (n *raftNode) servePeers(api http.Handler) error {
 		}
 		if strings.HasPrefix(r.URL.Path, "/api/") || strings.HasPrefix(r.URL.Path, consulPrefix) {
 			api.ServeHTTP(w, r) // bypass the mux, which would clean the path
-		} else {
-			rpcs.ServeHTTP(w, r)
+			return
 		}
+		// The status tells the caller that this node is on the other side.
+		if err := n.checkPeerTerm(r); err != nil && r.URL.Path != "/node" {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		rpcs.ServeHTTP(w, r)
 	}
 	srv := &http.Server{
 		Handler: http.HandlerFunc(handler),
@@ -328,6 +331,16 @@ func (n *raftNode) servePeers(api http.Handler) error {
 		return err
 	}
 	return nil
+}
+
+// checkPeerTerm returns an error if a request comes from a node on the other side of a restore.
+func (n *raftNode) checkPeerTerm(r *http.Request) error {
+	conn, isFromPeer := r.Context().Value(peerConnKey{}).(*peerConn)
+	if !isFromPeer {
+		return nil
+	}
+	term, _ := strconv.ParseUint(r.Header.Get(headerTerm), 10, 64)
+	return n.histories.checkCallerTerm(cmp.Or(conn.peerID, r.RemoteAddr), term)
 }
 
 // rpcHandler adapts an RPC implementation to HTTP.
@@ -349,7 +362,10 @@ func (n *raftNode) handleNode(_ context.Context, q url.Values) (any, error) {
 	from := parseMember(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
 	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
-	n.peers.recordMove(from, identity)
+	n.peers.recordMove(from.nodeConfig, identity)
+	if term, err := strconv.ParseUint(q.Get("leads"), 10, 64); err == nil {
+		n.oldCluster.calledByLeader(from.Id, term)
+	}
 	return n.localStatus(from.Id, identity, revision)
 }
 
@@ -379,6 +395,8 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Knows:    gatedOps(),
 		KnowsApp: true,
 		Time:     wallClock(),
+
+		SyncFailure: n.readIndex.syncFailure(),
 	}
 	if n.disk.logLost.Load() {
 		status.LogLost = true

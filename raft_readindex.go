@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,7 @@ type readIndex struct {
 	// successful check.
 	freshAsOf        atomic.Pointer[time.Time]
 	lastClockReading atomic.Pointer[clockReading]
+	lastFailure      atomic.Pointer[error] // of the latest requestRevision; nil after a success
 
 	// Concurrent reads share these calls.
 	quorumCall  coalescedCall    // verifiedCommitIndex
@@ -90,8 +92,10 @@ func (ri *readIndex) requestRevision(leader, path string) (uint64, error) {
 	// applied more than the leader reported.
 	applied := ri.node.store.applied().Revision
 	if err := ri.node.network.send(ctx, peerRequest{id: leader, path: path}, &resp); err != nil {
+		ri.lastFailure.Store(&err)
 		return 0, err
 	}
+	ri.lastFailure.Store(nil)
 	if resp.Revision < applied {
 		return 0, ri.node.disk.haltDiverged("it is at revision %d, but leader %s is at revision %d", applied, leader, resp.Revision)
 	}
@@ -237,6 +241,19 @@ func (ri *readIndex) staleness() int64 { return stalenessMs(ri.freshAsOf.Load())
 func (ri *readIndex) isTooStale() bool {
 	ms := ri.staleness()
 	return ms < 0 || ms > int64(ri.node.cfg.Cluster.MaxStaleness)
+}
+
+// syncFailure describes the failed request that keeps a follower too stale, or returns "". The leader may
+// still be able to replicate to it, so it need not lack any revision.
+func (ri *readIndex) syncFailure() string {
+	failure := ri.lastFailure.Load()
+	leader := ri.node.leaderID()
+	isFollower := leader != "" && leader != ri.node.id
+	if failure == nil || !isFollower || !ri.isTooStale() {
+		return ""
+	}
+	cause := strings.ReplaceAll((*failure).Error(), "\n", "; ")
+	return "cannot get the leader's revision: " + cause
 }
 
 // stalenessMs returns the milliseconds elapsed since a time, rounded up, or -1 if since is nil. It

@@ -162,7 +162,7 @@ func TestJoinAfterRestore(t *testing.T) {
 	first := c.nodes[0]
 	forgotten := c.nodes[1]
 	third := c.nodes[2]
-	c.expectedErrors = []string{"previous cluster is still running"}
+	c.expectedErrors = errorsOfTwoClusters
 	first.put(t, "app", "k", "in the backup")
 	backup := first.backup(t, "?consistent").file
 	restore := func() {
@@ -206,13 +206,17 @@ func TestJoinAfterRestore(t *testing.T) {
 	}
 
 	// Restore again, from an up-to-date backup. A node that is still running has the same history,
-	// so it may join.
+	// but must start empty too.
 	backup = first.backup(t, "?consistent").file
 	first.kill()
 	forgotten.kill()
 	forgotten.wipe()
 	restore()
 	forgotten.start()
+	third.waitForStatus(t, http.StatusServiceUnavailable, "belongs to another cluster")
+	third.kill()
+	third.wipe()
+	third.start()
 	c.waitReady()
 	third.put(t, "app", "k", "after the second restore")
 }
@@ -223,7 +227,7 @@ func TestJoinAfterRestore(t *testing.T) {
 func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expectedErrors = []string{"previous cluster is still running"}
+	c.expectedErrors = errorsOfTwoClusters
 	restored := c.nodes[0]
 	second := c.nodes[1]
 	third := c.nodes[2]
@@ -1048,7 +1052,7 @@ func TestCommandsDuringOutage(t *testing.T) {
 	s.mustFail(1, "add -force", "node", "rm", others[1].id)
 
 	others[1].kill()
-	s.waitForStatusOutput(1, `^`+survivor.id+` .* no leader, stale for `, `has no quorum`)
+	s.waitForStatusOutput(1, `^`+survivor.id+` .* no leader, stale for `, `no quorum`)
 	for i, form := range forms {
 		if got := s.mustRun(append([]string{"get", "-stale"}, form...)...); got != want[i] {
 			t.Errorf("get -stale %q: got %q, want %q", form, got, want[i])

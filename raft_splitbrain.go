@@ -1,6 +1,7 @@
 // This file keeps nodes with different histories apart. Raft identifies an entry by index and term
-// alone, so it would merge the logs of two clusters that use the same node IDs and secret. The same
-// check refuses a peer whose version is too old.
+// alone, so it would merge the logs of two clusters that use the same node IDs and secret. Terms tell
+// the two sides of a restore apart, and hashes any other two clusters. The same check refuses a peer
+// whose version is too old.
 
 package main
 
@@ -24,6 +25,7 @@ type historyGuard struct {
 	mu        sync.Mutex           // guards the fields below
 	checked   map[string]time.Time // by node ID: when the latest comparison started
 	conflicts map[string]error     // by node ID: proof that the histories differ, or nil
+	lastLog   time.Time            // when checkCallerTerm last logged
 }
 
 // conflict returns an error if the peer is known to have a different history.
@@ -65,13 +67,81 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 // errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
 var errPeerTooOld = errors.New("upgrade the cluster through each release up to c358db7 first, or stop all nodes and start this version on their data")
 
+// maxTermDistance is more elections than a node of a cluster can miss. A restore starts much further
+// from every other term (see restoredTerm), so a term identifies the side of a restore. A revision does
+// not: it is in no Raft RPC, and is 0 while a node rebuilds its store.
+const maxTermDistance = 1_000_000
+
+// isAcrossRestore reports whether a restore separates nodes in the given terms. A node that has not
+// started Raft is in term 0, and on neither side.
+func isAcrossRestore(a, b uint64) bool {
+	return min(a, b) > 0 && max(a, b)-min(a, b) > maxTermDistance
+}
+
+// An acrossRestoreError is the conflict with a peer on the other side of a restore.
+type acrossRestoreError struct {
+	peer           string
+	isPeerRestored bool // its term is the later one
+}
+
+func (e *acrossRestoreError) Error() string {
+	restored := "this one"
+	if e.isPeerRestored {
+		restored = "that one"
+	}
+	return fmt.Sprintf("node %s belongs to another cluster, because %s was restored from a backup; "+
+		`either may have the only copy of some writes, so run "confman backup -stale" against both; `+
+		"then stop the nodes of one cluster and move their data directories aside", e.peer, restored)
+}
+
+// checkTerm returns an error if a restore separates this node from a peer in the given term.
+func (h *historyGuard) checkTerm(id string, theirs uint64) error {
+	if ours := h.node.term(); isAcrossRestore(ours, theirs) {
+		return &acrossRestoreError{id, theirs > ours}
+	}
+	return nil
+}
+
+// checkCallerTerm is checkTerm for the sender of a request. It logs the conflict, which monitor finds
+// only if the sender is a member, and returns an error for the sender to read.
+func (h *historyGuard) checkCallerTerm(id string, theirs uint64) error {
+	conflict := h.checkTerm(id, theirs)
+	if conflict == nil {
+		return nil
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if time.Since(h.lastLog) > time.Minute {
+		h.lastLog = time.Now()
+		h.logRefusal(id, conflict)
+	}
+	return fmt.Errorf("node %s belongs to another cluster, on the other side of a restore", h.node.id)
+}
+
+func (h *historyGuard) logRefusal(id string, conflict error) {
+	h.node.log.Error("refusing Raft traffic from a node", "peer", id, "reason", conflict)
+}
+
+// admit decides whether Raft may use a new connection to a peer. The peer must have reported its term,
+// because an older version does not check the term of what it receives.
+func (h *historyGuard) admit(ctx context.Context, id string) error {
+	if _, err := h.node.peers.awaitStatus(ctx, id, 0); err != nil {
+		return err
+	}
+	return h.check(ctx, id)
+}
+
 // check compares this node's history with a peer's, and returns an error if they are known to differ
-// or the peer is too old. Only different hashes at a revision that both nodes hold are proof. If the
-// peer does not respond, the previous outcome still applies.
+// or the peer is too old. Only distant terms, or different hashes at a revision that both nodes hold,
+// are proof. If the peer does not respond, the previous outcome still applies.
 func (h *historyGuard) check(ctx context.Context, id string) error {
 	started := time.Now()
 	conflict := h.conflict(id)
-	switch revision, err := h.findDivergence(ctx, id); {
+	revision, err := h.findDivergence(ctx, id)
+	across, isAcross := errors.AsType[*acrossRestoreError](err)
+	switch {
+	case isAcross:
+		conflict = across
 	case errors.Is(err, errPeerTooOld):
 		conflict = err
 	case err != nil:
@@ -81,7 +151,7 @@ func (h *historyGuard) check(ctx context.Context, id string) error {
 		conflict = nil
 	}
 	if h.record(id, started, conflict) {
-		h.node.log.Error("refusing Raft traffic from a node", "peer", id, "reason", conflict)
+		h.logRefusal(id, conflict)
 	}
 	return conflict
 }
@@ -100,37 +170,28 @@ func (h *historyGuard) checkCaller(id string) error {
 }
 
 // findDivergence returns a revision at which the peer has a different hash, or 0 if there is no
-// proof of one. It compares the newest revision of whichever node is behind. A restore skips
-// revisions, so if the other node lacks that one, it tries this node's oldest.
+// proof of one. It compares the newest revision of whichever node is behind.
 func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, error) {
-	pos := h.node.store.applied()
-	for _, revision := range []uint64{pos.Revision, max(pos.Trimmed.Rev, 1)} {
-		peer, err := h.node.peers.status(ctx, id, revision)
-		if err != nil {
-			return 0, err
-		}
-		if !slices.Contains(peer.Knows, opPropose) {
-			return 0, fmt.Errorf("node %s runs a version (%s) that is too old for this one; %w", id, peer.Version, errPeerTooOld)
-		}
-		if pos.Revision == 0 {
-			return 0, nil
-		}
-		theirs := peer.HashAt
-		if peer.Revision < revision && theirs == "" {
-			revision, theirs = peer.Revision, peer.Hash
-		}
-		ours, ok, err := h.node.store.hashAt(revision)
-		switch {
-		case err != nil:
-			return 0, err
-		case !ok || theirs == "":
-			continue
-		case hex.EncodeToString(ours[:]) == theirs:
-			return 0, nil
-		}
-		return revision, nil
+	revision := h.node.store.applied().Revision
+	peer, err := h.node.peers.status(ctx, id, revision)
+	if err != nil {
+		return 0, err
 	}
-	return 0, nil
+	if !slices.Contains(peer.Knows, opPropose) {
+		return 0, fmt.Errorf("node %s runs a version (%s) that is too old for this one; %w", id, peer.Version, errPeerTooOld)
+	}
+	theirs := peer.HashAt
+	if peer.Revision < revision && theirs == "" {
+		revision, theirs = peer.Revision, peer.Hash
+	}
+	if revision == 0 || theirs == "" {
+		return 0, nil
+	}
+	ours, isHeld, err := h.node.store.hashAt(revision)
+	if err != nil || !isHeld || hex.EncodeToString(ours[:]) == theirs {
+		return 0, err
+	}
+	return revision, nil
 }
 
 // describeConflict returns the error that an operator needs to choose between two histories.
@@ -166,6 +227,9 @@ func (h *historyGuard) monitor() error {
 // checkSameHistory rejects a joining node whose latest revision is not part of this cluster's
 // history. Clusters that share a secret, or have none, often use the same node IDs.
 func (h *historyGuard) checkSameHistory(ctx context.Context, peer nodeStatus) error {
+	if err := h.checkTerm(peer.ID, peer.Term); err != nil {
+		return errConflict.errorf("%v", err)
+	}
 	if peer.Revision == 0 {
 		return nil
 	}
@@ -188,12 +252,21 @@ func (h *historyGuard) checkSameHistory(ctx context.Context, peer nodeStatus) er
 
 // An oldClusterGuard keeps this node from acting as leader while an earlier cluster still has one.
 // Otherwise two clusters would accept writes under the same node IDs. That can happen when one node
-// is restored from a backup while its former peers keep running, or when the package on a
-// replacement machine starts its own server before the cluster's configuration is installed.
+// is restored from a backup while its former peers keep running, or when a replacement machine starts
+// its own server because it lacks the cluster's current configuration.
 type oldClusterGuard struct {
 	node       *raftNode
 	reason     atomic.Pointer[string] // why this node must not act as leader; nil if it may
 	leaderSeen atomic.Bool            // the old cluster's leader was seen since the last poll
+
+	followedTerm atomic.Uint64 // of the latest leader whose RPC this process has passed to Raft
+}
+
+// isFormerLeader reports whether a leader in the given term is one of this node's own cluster. Just after
+// that has shrunk to one voter, the removed nodes may not know yet that the term is over.
+func (g *oldClusterGuard) isFormerLeader(term uint64) bool {
+	followed := g.followedTerm.Load()
+	return term <= followed && !isAcrossRestore(term, followed)
 }
 
 // blockReason returns why this node must not act as leader, or "".
@@ -213,8 +286,19 @@ func (g *oldClusterGuard) recordOldLeader(leader string) {
 	g.reason.Store(new(fmt.Sprintf("this node %s, but node %s still leads the previous cluster; "+
 		"either may be the only copy, so back up both; "+
 		"to keep that cluster, move this node's data directory aside and restart the node; "+
-		"to replace that cluster, stop its nodes and move their data directories aside", origin, leader)))
+		"to replace that cluster, stop its nodes and move their data directories aside; "+
+		"to keep both, give this node another cluster secret", origin, leader)))
 	g.leaderSeen.Store(true)
+}
+
+// calledByLeader blocks a sole voter that another leader counts as its member. Without a cluster secret,
+// that may be any cluster with a wrong address, so it then matters only if this node is at risk.
+func (g *oldClusterGuard) calledByLeader(leader string, term uint64) {
+	hasProvedSecret := g.node.network.keyring.Load() != nil
+	isCredible := hasProvedSecret || g.atRisk()
+	if isCredible && !g.isFormerLeader(term) && g.node.members.isSoleVoter() {
+		g.recordOldLeader(leader)
+	}
 }
 
 // atRisk reports whether this node could be a second cluster: it is the sole voter, and was either
@@ -239,18 +323,21 @@ func (g *oldClusterGuard) blockUntilChecked() {
 	}
 }
 
-// monitor looks for the old cluster for as long as this node is at risk. The old leader may contact
-// this node (see checkRPC), but the node's address may have changed, so it also polls its peers. It
-// lifts the block after a quiet period. That period is counted in polls rather than time, so that
-// time during which this process was suspended does not count.
+// monitor looks for the old cluster for as long as this node is the sole voter. The old leader may
+// contact this node (see calledByLeader), but the node's address may have changed, so it also polls its
+// peers. It lifts the block after a quiet period. That period is counted in polls rather than time, so
+// that time during which this process was suspended does not count.
 func (g *oldClusterGuard) monitor() error {
 	const pause = 500 * time.Millisecond
 	quietPollsNeeded := int(max(bootstrapGrace, 3*g.node.electionTimeout()) / pause)
 	quietPolls := 0 // polls since the old leader was last seen
 	logged := false
 	for sleepContext(g.node.ctx, pause) {
-		if !g.atRisk() {
+		if !g.node.members.isSoleVoter() {
 			g.reason.Store(nil)
+			continue
+		}
+		if !g.atRisk() && g.blockReason() == "" {
 			continue
 		}
 		if leader := g.findLeader(); leader != "" {
@@ -271,7 +358,8 @@ func (g *oldClusterGuard) monitor() error {
 			logged = false
 			g.reason.Store(nil)
 		}
-		if !seen && !gone {
+		hasOutcome := seen || gone
+		if !hasOutcome || !g.atRisk() { // only blockUntilChecked needs the record
 			continue
 		}
 		if g.node.logs.checkFile() != nil {
@@ -292,11 +380,16 @@ func (g *oldClusterGuard) findLeader() string {
 		listed, _ := g.node.members.get(m.Id)
 		return listed.Id != "" && listed.hasJoined()
 	}
-	for _, status := range g.node.peers.statuses(g.node.ctx, slices.DeleteFunc(g.node.members.known(), hasJoined)) {
+	query := func(id string) (status nodeStatus, err error) { // on either side of a restore
+		err = g.node.network.send(g.node.ctx, peerRequest{id: id, path: "/node", timeout: rpcTimeout}, &status)
+		return status, err
+	}
+	for r := range fanOut(memberIDs(slices.DeleteFunc(g.node.members.known(), hasJoined)), query) {
+		status := r.value
 		leader := parseMember(status.Leader).Id
 		isOther := leader != "" && leader != g.node.id
 		peerYields := g.node.isLeader() && status.Term >= g.node.term()
-		if isOther && !peerYields {
+		if isOther && !peerYields && !g.isFormerLeader(status.Term) {
 			return leader
 		}
 	}
@@ -323,9 +416,7 @@ func (g *oldClusterGuard) checkRPC(rpc raft.RPC) error {
 	if !fromLeader {
 		return errSoleVoter
 	}
-	if g.atRisk() {
-		g.recordOldLeader(rpcSender(rpc))
-	}
+	g.calledByLeader(rpcSender(rpc), rpcTerm(rpc))
 	return fmt.Errorf("node %s is the sole voter of its cluster and cannot follow another leader", g.node.id)
 }
 

@@ -12,8 +12,8 @@
 //     committed. Needed until Raft caps the commit index at the entries that the leader sent.
 //   - guardedTransport.check (votes): a node that lost its disk votes for a candidate that lacks
 //     committed changes. Always needed.
-//   - oldClusterGuard.checkRPC: a node from before a restore mixes its log into the new cluster's.
-//     Needed until RPCs carry a cluster ID.
+//   - historyGuard.checkTerm and oldClusterGuard.checkRPC: a node from before a restore deposes the
+//     new cluster's leader, or mixes its log into that cluster's. Needed until RPCs carry a cluster ID.
 //   - historyGuard.check: two clusters with the same node IDs merge their logs. Needed until RPCs
 //     carry a cluster ID.
 //   - guardedTransport.AppendEntries (awaitDurable) and AppendEntriesPipeline: Raft commits an entry
@@ -104,7 +104,7 @@ const (
 // openTransport returns a Raft transport that uses the node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
-		Stream:  raftStream{n.network.listen(n.network.raftConns), n.histories.check},
+		Stream:  raftStream{n.network.listen(n.network.raftConns), n.histories.admit},
 		Logger:  log,
 		MaxPool: maxPooledConns,
 		Timeout: raftTimeout,
@@ -174,14 +174,19 @@ func (t *guardedTransport) matchSnapshot(req *raft.AppendEntriesRequest) {
 // check returns an error if an incoming RPC must not reach Raft. That includes entries for which
 // there is no disk space, because Raft does not survive a partially failed append.
 func (t *guardedTransport) check(rpc raft.RPC) error {
+	termErr := t.node.histories.checkCallerTerm(rpcSender(rpc), rpcTerm(rpc))
 	if err := t.node.oldCluster.checkRPC(rpc); err != nil {
-		unexpected := err != errSoleVoter && !t.node.oldCluster.atRisk()
+		isExplained := err == errSoleVoter || termErr != nil || t.node.oldCluster.blockReason() != ""
+		unexpected := !isExplained && !t.node.oldCluster.isFormerLeader(rpcTerm(rpc))
 		if unexpected && time.Since(time.Unix(0, t.lastWarning.Load())) > 10*time.Second {
 			t.lastWarning.Store(time.Now().UnixNano())
 			t.node.log.Error("rejected a leader of another cluster; find out which cluster has your data, "+
 				"and restart the other one's nodes with empty data directories", "from", rpcSender(rpc), "error", err)
 		}
 		return err
+	}
+	if termErr != nil {
+		return termErr
 	}
 	if err := t.node.histories.checkCaller(rpcSender(rpc)); err != nil {
 		return err
@@ -195,6 +200,9 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 	case *raft.TimeoutNowRequest:
 		return t.node.disk.checkLogKept()
 	case *raft.AppendEntriesRequest:
+		if cmd.Term >= t.node.term() {
+			t.node.oldCluster.followedTerm.Store(cmd.Term)
+		}
 		// Beyond the entries in this request, the local log may hold some that were never
 		// committed. Cap the commit index so that Raft does not apply them.
 		cmd.LeaderCommitIndex = min(cmd.LeaderCommitIndex, cmd.PrevLogEntry+uint64(len(cmd.Entries)))
@@ -210,6 +218,21 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 // rpcSender returns the ID of the node that sent an RPC.
 func rpcSender(rpc raft.RPC) string {
 	return string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID)
+}
+
+// rpcTerm returns the term of the node that sent an RPC, or 0 if the RPC has none.
+func rpcTerm(rpc raft.RPC) uint64 {
+	switch cmd := rpc.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		return cmd.Term
+	case *raft.InstallSnapshotRequest:
+		return cmd.Term
+	case *raft.RequestVoteRequest:
+		return cmd.Term
+	case *raft.RequestPreVoteRequest:
+		return cmd.Term
+	}
+	return 0 // a leader sends TimeoutNow only after a successful append
 }
 
 // rejectRPC responds to an RPC with an error, bypassing Raft.

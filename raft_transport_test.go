@@ -126,6 +126,83 @@ func TestRejectedRPCs(t *testing.T) {
 	}
 }
 
+// TestRequestsAcrossRestore checks each kind of request from a node whose term is that of a restored
+// cluster, and from one that has only won many elections.
+func TestRequestsAcrossRestore(t *testing.T) {
+	t.Parallel()
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	n := s.node
+	n.disk.free.Store(1 << 40)
+	startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.network = newNetwork("b", ln, func(string) []string { return nil }, n.log)
+	peer := newNetwork("a", nil, func(string) []string { return []string{ln.Addr().String()} }, n.log)
+	if err := errors.Join(n.network.setSecrets(nil), peer.setSecrets(nil)); err != nil {
+		t.Fatal(err)
+	}
+	defer n.network.Close()
+	go n.network.acceptLoop()
+	go n.servePeers(s)
+
+	header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
+	guarded := &guardedTransport{node: n}
+	for term, wantRefusal := range map[uint64]bool{1000: false, 2 * restoreGap: true, restoredTerm(restoreGap): true} {
+		check := func(what string, outcome any) {
+			if isRefused := strings.Contains(fmt.Sprint(outcome), "another cluster"); isRefused != wantRefusal {
+				t.Errorf("%s in term %d: got %v, want a refusal: %v", what, term, outcome, wantRefusal)
+			}
+		}
+		for _, cmd := range []any{
+			&raft.AppendEntriesRequest{RPCHeader: header, Term: term},
+			&raft.InstallSnapshotRequest{RPCHeader: header, Term: term, LastLogIndex: 100},
+			&raft.RequestVoteRequest{RPCHeader: header, Term: term},
+			&raft.RequestPreVoteRequest{RPCHeader: header, Term: term},
+		} {
+			check(fmt.Sprintf("%T", cmd), guarded.check(raft.RPC{Command: cmd}))
+		}
+		for _, path := range []string{"/revision", "/join"} {
+			check(path, peer.send(t.Context(), peerRequest{id: "b", path: path, term: term}, new(any)))
+		}
+		forwarded := &http.Client{Transport: peer.forwardTransport.Load()}
+		resp, err := doWith(forwarded, "PUT", "http://b"+keyPath("app", "k"), adminKey, `{"value":"v"}`,
+			headerForwarded, "a", headerTerm, fmt.Sprint(term))
+		if err != nil {
+			t.Fatal(err)
+		}
+		check("a forwarded write", resp)
+	}
+}
+
+// TestRestoredTerm checks that a restore lands on its own side: of the backup's cluster, of a restore by
+// an older version, and of other restores from the same backup.
+func TestRestoredTerm(t *testing.T) {
+	t.Parallel()
+	previous := uint64(1)
+	for restores := range uint64(400) {
+		index := (restores+1)*restoreGap + 12345
+		term := restoredTerm(index)
+		olderVersion := 2*index + restoreGap
+		if term < previous || !isAcrossRestore(previous, term) || !isAcrossRestore(olderVersion, term) || term >= 1<<53 {
+			t.Fatalf("restore %d: got term %d after %d", restores+1, term, previous)
+		}
+		previous = term
+	}
+
+	// With one collision in five million, three have a chance of under 1 in 10^8.
+	collisions := 0
+	for range 10_000 {
+		if !isAcrossRestore(restoredTerm(restoreGap), restoredTerm(restoreGap)) {
+			collisions++
+		}
+	}
+	if collisions > 2 {
+		t.Errorf("%d of 10,000 pairs of restores have terms that are too close", collisions)
+	}
+}
+
 // TestCommitNotice checks that a leader tells a follower about a commit without waiting for Raft's
 // CommitTimeout, and that it does not if it was deposed while it waited for the commit. The entry
 // that it has then applied is its successor's, and the follower's copy was never committed.

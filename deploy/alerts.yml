@@ -10,6 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no leader and cannot accept writes."
           description: "A quorum of nodes must be running and able to reach each other. Run confman status and check the logs."
+      - alert: ConfmanTwoLeaders
+        expr: sum by (job) (confman_role{role="leader"}) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} nodes of {{ $labels.job }} are leaders, so clients may write to different clusters."
+          description: "An old cluster may have returned after a restore. Run confman status against each leader, and back up both before you stop one."
       - alert: ConfmanNodeDown
         expr: up{job="confman"} == 0
         for: 1m

@@ -150,3 +150,23 @@ tests:
             exp_annotations:
               summary: "The clock of node2 is 2h 0m 0s from the median of confman."
               description: "As leader, it would end temporary changes at the wrong time. Check NTP on its machine."
+
+  # Two nodes may briefly lead during an election. Another job is another cluster.
+  - interval: 15s
+    input_series:
+      - series: 'confman_role{job="confman", instance="node1", role="leader"}'
+        values: 1x40
+      - series: 'confman_role{job="confman", instance="node2", role="leader"}'
+        values: 0 1 0x17 1x20
+      - series: 'confman_role{job="other", instance="node1", role="leader"}'
+        values: 1x40
+    alert_rule_test:
+      - {alertname: ConfmanTwoLeaders, eval_time: 15s}
+      - {alertname: ConfmanTwoLeaders, eval_time: 4m}
+      - alertname: ConfmanTwoLeaders
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: confman, severity: critical}
+            exp_annotations:
+              summary: "2 nodes of confman are leaders, so clients may write to different clusters."
+              description: "An old cluster may have returned after a restore. Run confman status against each leader, and back up both before you stop one."

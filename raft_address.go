@@ -1,0 +1,130 @@
+// This file decides where a node is dialed. A node can have several candidate addresses, and more than
+// one process may respond under its ID: a clone, or the node's predecessor from before a restore.
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+// addresses returns the candidate addresses of a node: from the configuration file, from the Raft
+// configuration, and from the node itself.
+func (p *peerClient) addresses(id string) (addrs []string) {
+	candidates := p.node.members.known()
+	if m, ok := p.moved.Load(id); ok {
+		candidates = append(candidates, member{nodeConfig: m.(nodeConfig)})
+	}
+	for _, m := range candidates {
+		locatesNode := m.Id == id && m.Address != ""
+		if locatesNode && !slices.Contains(addrs, m.raftAddr()) {
+			addrs = append(addrs, m.raftAddr())
+		}
+	}
+	return addrs
+}
+
+// recordMove remembers the new address of a known node. This cannot wait for a change to the Raft
+// configuration, because the cluster may have no quorum until the node is reachable again.
+func (p *peerClient) recordMove(from nodeConfig, identity uint64) {
+	known, ok := p.identities.Load(from.Id)
+	isSameNode := ok && known == identity
+	if isSameNode && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
+		p.acceptMove(from) // logs a refusal
+	}
+}
+
+// acceptMove makes the address that a process claims a candidate, unless checkMove fails.
+func (p *peerClient) acceptMove(to nodeConfig) error {
+	if err := p.checkMove(to); err != nil {
+		return err
+	}
+	p.moved.Store(to.Id, to)
+	return nil
+}
+
+// checkMove returns an error if a process claims a member's ID at a new address while another one
+// still claims the member's current address. Both may have the same directory identity, as clones do.
+// One process with two addresses reports the same one wherever it is reached.
+func (p *peerClient) checkMove(to nodeConfig) error {
+	current, isMember := p.node.members.get(to.Id)
+	hasOtherAddress := isMember && !current.idOnly && current.raftAddr() != to.raftAddr()
+	if !hasOtherAddress || !p.isStillAt(current) {
+		return nil
+	}
+
+	p.moved.CompareAndDelete(to.Id, to)
+	if logged, _ := p.clones.Swap(to.Id, to); logged != to {
+		p.node.log.Error("two copies of a node are running; stop one of them",
+			"member", to.Id, "at", current.raftAddr(), "and", to.raftAddr())
+	}
+	return fmt.Errorf("node %s is still running at %s; stop one of its two copies", to.Id, current.raftAddr())
+}
+
+// isStillAt reports whether a process of this cluster claims the ID and the address of a member.
+func (p *peerClient) isStillAt(m member) bool {
+	if m.Id == p.node.id {
+		return false // this node knows its own address, and cannot dial itself
+	}
+	query := func(address string) (status nodeStatus, err error) {
+		// Without a sender, so that two nodes that have both moved do not keep asking each other.
+		rpc := peerRequest{id: m.Id, path: "/node", timeout: unpooledRPCTimeout, addresses: []string{address}}
+		err = p.node.network.send(p.node.ctx, rpc, &status)
+		return status, err
+	}
+	for r := range fanOut(p.addresses(m.Id), query) {
+		isInCluster := r.err == nil && !isAcrossRestore(p.node.term(), r.value.Term)
+		if isInCluster && r.value.config().raftAddr() == m.raftAddr() {
+			return true
+		}
+	}
+	return false
+}
+
+// checkAddress returns an error unless the process at one of a node's several addresses is the member
+// of the cluster that is in the given term.
+func (p *peerClient) checkAddress(ctx context.Context, id, address string, term uint64) error {
+	status, err := p.statusAt(ctx, id, address, 0)
+	if err != nil {
+		return err
+	}
+	if isAcrossRestore(term, status.Term) {
+		return &acrossRestoreError{id, status.Term > term}
+	}
+	current, _ := p.node.members.get(id)
+	accepted, _ := p.moved.Load(id)
+	if status.config().raftAddr() == current.raftAddr() || accepted == status.config() {
+		return nil
+	}
+	return p.acceptMove(status.config())
+}
+
+// statusAtAllAddresses queries a node at each of its candidate addresses. One node must not be
+// credited with what another has stored, so it fails if any response from this side of a restore has
+// the same ID but a different directory identity.
+func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
+	found := false
+	query := func(address string) (nodeStatus, error) {
+		status, err := p.statusAt(ctx, m.Id, address, unpooledRPCTimeout)
+		if err != nil {
+			return status, err
+		}
+		return status, p.node.histories.checkTerm(m.Id, status.Term)
+	}
+	for r := range fanOut(uniqueStrings(p.addresses(m.Id), []string{m.raftAddr()}), query) {
+		if r.err != nil {
+			err = r.err
+			continue
+		}
+		if strconv.FormatUint(r.value.Identity, 10) != identity {
+			return nodeStatus{}, fmt.Errorf("another node at %s also has the ID %s; stop one of them", r.target, m.Id)
+		}
+		status, found = r.value, true
+	}
+	if found {
+		return status, nil
+	}
+	return nodeStatus{}, err
+}

@@ -1,0 +1,464 @@
+//go:build integration
+
+// Slow scenarios in which two clusters, or two copies of a node, use the same node IDs.
+
+package main
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A siteLoss describes the loss of the site that has a cluster's quorum, a restore on the other site,
+// and the return of the first.
+type siteLoss struct {
+	lostVoters, survivors int  // of the old cluster, by site
+	restoredVoters        int  // the survivors' machines, and then new ones
+	reusesID              bool // the first new machine takes the ID of a lost node
+	lateWrites            int  // that the backup lacks
+	earlierRestores       int
+	reusesBackup          bool // of the latest earlier restore
+	listsLostNodes        bool // in the files of the restored cluster
+	isPartition           bool // otherwise the lost nodes stop, and boot again
+	losesPower            bool // so the lost nodes rebuild state.db
+	lostRunRelease        bool // they run latestRelease
+}
+
+func randomSiteLoss(rng *rand.Rand) siteLoss {
+	coin := func() bool { return rng.IntN(2) == 0 }
+	s := siteLoss{
+		lostVoters: 2 + rng.IntN(2), restoredVoters: 1 + rng.IntN(3), reusesID: coin(), lateWrites: 3 * rng.IntN(2),
+		earlierRestores: rng.IntN(3), reusesBackup: coin(), listsLostNodes: coin(), isPartition: coin(),
+		losesPower: coin(), lostRunRelease: coin(),
+	}
+	s.survivors = 1 + rng.IntN(s.lostVoters-1)
+	return s
+}
+
+// TestSiteReturns checks that the clusters on the two sides of a restore leave each other alone.
+func TestSiteReturns(t *testing.T) {
+	t.Parallel()
+	schedules := map[string]siteLoss{
+		"five voters": {lostVoters: 3, survivors: 2, restoredVoters: 2, lateWrites: 3, listsLostNodes: true, losesPower: true},
+		"released node with a reused ID": {
+			lostVoters: 2, survivors: 1, restoredVoters: 2, reusesID: true, listsLostNodes: true, losesPower: true, lostRunRelease: true,
+		},
+	}
+	rng := seededRand(t)
+	for i := range slowRounds(3, 60) {
+		schedules[fmt.Sprint(i)] = randomSiteLoss(rng)
+	}
+	runConcurrently(t, slices.Sorted(maps.Keys(schedules)), func(t *testing.T, name string) {
+		t.Logf("%+v", schedules[name])
+		(&twoSites{siteLoss: schedules[name], t: t}).play()
+	})
+}
+
+// twoSites plays a siteLoss.
+type twoSites struct {
+	siteLoss
+	t             *testing.T
+	old, restored *cluster
+	lost          []*node
+	links         map[string]*link // with isPartition: by the Raft address behind it, for the other site
+}
+
+var errorsOfTwoClusters = []string{"another cluster", "previous cluster is still running", "different history"}
+
+func (s *twoSites) play() {
+	t := s.t
+	backup, inBackup := s.startOldCluster()
+	for i := range s.lateWrites {
+		s.lost[0].put(t, "app", fmt.Sprint("late", i), "old")
+	}
+	oldStatus := s.old.converge()
+	oldEntries := s.lost[0].entriesByKey(t, "app")
+
+	s.setLost(true)
+	s.startRestoredCluster(backup)
+	acknowledged := inBackup
+	write := func(key string) {
+		for _, n := range s.restored.nodes {
+			acknowledged[key+n.id] = n.put(t, "app", key+n.id, "restored")
+		}
+	}
+	write("before")
+	s.restored.leader()
+	before := s.restored.converge()
+
+	s.setLost(false)
+	first := s.restored.nodes[0]
+	eventually(t, waitTimeout, func() error { // until the lost nodes have a leader, which has met this node
+		hasLeader := slices.ContainsFunc(s.lost, func(n *node) bool {
+			_, st, _ := n.status()
+			return st.Role == "leader"
+		})
+		if !hasLeader || !strings.Contains(first.logOutput(), "belongs to another cluster") {
+			s.checkRunning()
+			return fmt.Errorf("%s has not refused the old cluster, or that has no leader", first.id)
+		}
+		return nil
+	})
+	if s.restoredVoters == 1 {
+		first.waitForStatus(t, http.StatusServiceUnavailable, "still leads the previous cluster")
+		first.wantWriteRefused(t)
+	} else {
+		s.checkKeepsLeader(before, write)
+	}
+	s.checkRunning()
+	s.restored.converge()
+	for _, n := range s.restored.nodes {
+		if got := n.entriesByKey(t, "app"); !maps.Equal(got, acknowledged) {
+			t.Errorf("restored %s: got %v, want %v", n.id, got, acknowledged)
+		}
+	}
+
+	s.restored.stop()
+	s.old.waitReady()
+	for _, n := range s.lost {
+		if got := n.entriesByKey(t, "app"); !maps.Equal(got, oldEntries) {
+			t.Errorf("old %s: got %v, want %v", n.id, got, oldEntries)
+		}
+		if !slices.ContainsFunc(n.auditLog(t, ""), func(e eventDoc) bool { return e.Hash == oldStatus.Hash }) {
+			t.Errorf("old %s has lost revision %d", n.id, oldStatus.Revision)
+		}
+		if _, st, _ := n.status(); st.Term > oldStatus.Term+1000 || st.Term < oldStatus.Term {
+			t.Errorf("old %s went from term %d to %d", n.id, oldStatus.Term, st.Term)
+		}
+	}
+}
+
+// checkKeepsLeader writes for longer than an election timeout, and checks what each side reports.
+func (s *twoSites) checkKeepsLeader(before readyDoc, write func(key string)) {
+	t, first := s.t, s.restored.nodes[0]
+	for i := range 8 {
+		write(fmt.Sprint("after", i))
+		time.Sleep(500 * time.Millisecond)
+	}
+	if _, st, _ := first.status(); st.LeaderID != before.LeaderID || st.Term != before.Term {
+		t.Errorf("got leader %s in term %d, want %s in %d", st.LeaderID, st.Term, before.LeaderID, before.Term)
+	}
+	if s.listsLostNodes {
+		newShell(t, adminKey, first).waitForStatusOutput(1, `^`+s.lost[1].id+` .*restore`)
+	}
+	if !s.lostRunRelease {
+		newShell(t, adminKey, s.lost[0]).waitForStatusOutput(1, `^`+first.id+` .*restore`)
+	}
+}
+
+func (s *twoSites) checkRunning() {
+	for _, n := range slices.Concat(s.lost, s.restored.nodes) {
+		if !n.running() {
+			s.t.Fatalf("%s in %s has exited", n.id, n.cwd)
+		}
+	}
+}
+
+// entryFor returns the entry for a node in a file on its own site, or on the other one.
+func (s *twoSites) entryFor(n *node, isSameSite bool) map[string]any {
+	entry := n.configEntry("127.0.0.1")
+	if s.isPartition && !isSameSite {
+		entry["RaftPort"] = s.links[n.raft].ln.Addr().(*net.TCPAddr).Port
+	}
+	return entry
+}
+
+// startOldCluster returns the backup for the restore, and the entries in it.
+func (s *twoSites) startOldCluster() (backup string, entries map[string]entryDoc) {
+	t := s.t
+	var links []*link // created first so that they outlive the nodes
+	for range s.lostVoters + s.survivors {
+		links = append(links, newLink(t))
+	}
+	s.old = newCluster(t, len(links))
+	s.old.expectedErrors = errorsOfTwoClusters
+	s.lost = s.old.nodes[:s.lostVoters]
+	s.links = map[string]*link{}
+	for i, n := range s.old.nodes {
+		links[i].update(func() { links[i].to = n.raft })
+		s.links[n.raft] = links[i]
+		if s.lostRunRelease && i < s.lostVoters {
+			n.exe = releaseBinary(t, latestRelease)
+		}
+	}
+	s.old.writeNodeConfigs(func(n *node, doc map[string]any) {
+		var entries []any
+		for _, m := range s.old.nodes {
+			entry := s.entryFor(m, slices.Contains(s.lost, m) == slices.Contains(s.lost, n))
+			if s.isPartition && m == n {
+				entry["Address"] = "127.0.0.9" // nothing listens there, so the other site needs the link
+			}
+			entries = append(entries, entry)
+		}
+		withConfig("Cluster", "Nodes", entries)(doc)
+		withConfig("Cluster", "Listen", "127.0.0.1")(doc)
+	})
+
+	first := s.lost[0]
+	if s.earlierRestores > 0 {
+		backup = backupAfterRestores(t, s.earlierRestores-1)
+		first.restore(t, backup)
+		first.start()
+		s.old.waitReady()
+	}
+	for _, n := range s.old.nodes {
+		if !n.running() {
+			n.start()
+		}
+	}
+	s.old.waitReady()
+	if backup == "" || !s.reusesBackup {
+		first.put(t, "app", "early", "old")
+		backup = first.backup(t, "?consistent").file
+	}
+	return backup, first.entriesByKey(t, "app")
+}
+
+// backupAfterRestores returns the backup of a cluster that has been restored the given number of times.
+func backupAfterRestores(t *testing.T, restores int) (backup string) {
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "app", "first", "old")
+	for range restores {
+		backup = n.backup(t, "").file
+		n.stop()
+		n.restore(t, backup)
+		c.start()
+	}
+	defer c.checkAndStop()
+	return n.backup(t, "").file
+}
+
+// setLost cuts the larger site off, or brings it back.
+func (s *twoSites) setLost(isLost bool) {
+	if s.isPartition {
+		for _, l := range s.links {
+			l.update(func() { l.blocked = [2]bool{isLost, isLost} })
+		}
+		return
+	}
+	for _, n := range s.lost {
+		if isLost {
+			n.kill()
+			continue
+		}
+		if s.losesPower {
+			writeFile(s.t, filepath.Join(n.data, "state.mark"), "boot 0")
+		}
+		n.start()
+	}
+}
+
+// startRestoredCluster restores a backup on the first survivor's machine, and grows that cluster.
+func (s *twoSites) startRestoredCluster(backup string) {
+	survivors := s.old.nodes[s.lostVoters:]
+	c := newCluster(s.t, len(s.old.nodes)+s.restoredVoters, stableLeader)
+	c.expectedErrors = append([]string{"two copies"}, errorsOfTwoClusters...) // of a reused ID, while the old one starts
+	for i, n := range survivors {
+		n.kill()
+		successor := c.nodes[s.lostVoters+i]
+		successor.api, successor.raft, successor.url = n.api, n.raft, n.url
+	}
+	if s.reusesID {
+		c.nodes[len(s.old.nodes)] = c.nodes[0]
+	}
+	c.nodes = c.nodes[s.lostVoters:][:s.restoredVoters]
+	s.restored = c
+
+	c.writeNodeConfigs(func(n *node, doc map[string]any) {
+		entries := map[string]any{}
+		for _, m := range c.nodes {
+			entries[m.id] = s.entryFor(m, true)
+		}
+		for _, m := range s.lost {
+			if s.listsLostNodes && m.id != n.id {
+				entries[m.id] = s.entryFor(m, false)
+			}
+		}
+		withConfig("Cluster", "Nodes", slices.Collect(maps.Values(entries)))(doc)
+	})
+	c.nodes[0].restore(s.t, backup)
+	for _, n := range c.nodes {
+		n.start()
+		c.waitReady()
+	}
+}
+
+// wantWriteRefused expects a write to fail as not applied.
+func (n *node) wantWriteRefused(t *testing.T) {
+	t.Helper()
+	resp, err := do("PUT", n.url+keyPath("app", "refused"), adminKey, `{"value":"v"}`)
+	if err != nil || resp.status != http.StatusServiceUnavailable {
+		t.Errorf("a write at %s: got %v, %v; want 503", n.id, resp, err)
+	}
+}
+
+// TestRestoredClusterUpgrades restores a backup with the latest release, and upgrades that cluster node
+// by node. It then steps back. A node is replaced at each step, and so joins a leader of either version.
+func TestRestoredClusterUpgrades(t *testing.T) {
+	t.Parallel()
+	previous := releaseBinary(t, latestRelease)
+	c := newCluster(t, 3, fastElections)
+	first := c.nodes[0]
+	restore := exec.Command(previous, slices.Concat(first.args, []string{"-restore", backupAfterRestores(t, 0)})...)
+	if out, err := restore.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	for _, n := range c.nodes {
+		n.exe = previous
+		n.start()
+		c.waitReady()
+	}
+	for _, exe := range []string{"", previous} {
+		for i, n := range c.nodes {
+			n.stop()
+			n.exe = exe
+			if i != 1 {
+				n.wipe()
+			}
+			n.start()
+			c.waitReady()
+			c.leader().waitForMembers(t, "node1", "node2", "node3")
+			for _, through := range c.nodes {
+				through.put(t, "app", through.id, n.id+exe)
+			}
+		}
+	}
+}
+
+// TestNodeFromBeforeGrowth starts a node empty, with a file from when it was the only server. It forms
+// a cluster of its own, which must not accept writes.
+func TestNodeFromBeforeGrowth(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.expectedErrors = errorsOfTwoClusters
+	c.nodes[0].put(t, "app", "k", "v")
+	returned := c.followers()[0]
+	returned.kill()
+	returned.wipe()
+	clusterArgs := returned.args
+	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{returned}}
+	single.writeNodeConfigs(func(n *node, doc map[string]any) {
+		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
+	})
+
+	// While nobody calls it, the node gets a history of its own.
+	others := c.live()
+	for _, n := range others {
+		n.pause()
+	}
+	returned.start()
+	eventually(t, waitTimeout, returned.checkReady)
+	returned.put(t, "demo", "greeting", "hello")
+	for _, n := range others {
+		n.resume()
+	}
+	for range 2 {
+		returned.waitForStatus(t, http.StatusServiceUnavailable, "bootstrapped its own cluster")
+		returned.wantWriteRefused(t)
+		returned.kill()
+		returned.start()
+	}
+
+	returned.kill()
+	returned.wipe()
+	returned.args = clusterArgs
+	returned.start()
+	c.waitReady()
+}
+
+// TestShrinkToOneVoter checks that the last voter keeps accepting writes, although the removed nodes
+// still run, and each was the leader when it was removed.
+func TestShrinkToOneVoter(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	last := c.nodes[0]
+	for _, n := range c.nodes[1:] {
+		last.moveLeader(t, n)
+		newShell(t, adminKey, last).wantExit(0, "", "node rm "+n.id)
+	}
+	for _, n := range c.nodes[1:] {
+		n.waitForStatus(t, http.StatusServiceUnavailable, "removed")
+	}
+	if strings.Contains(last.logOutput(), "rejecting writes") {
+		t.Error("the last voter took a removed node for the leader of another cluster")
+	}
+	last.put(t, "app", "k", "v")
+	for _, n := range c.nodes[1:] {
+		n.stop()
+	}
+}
+
+// TestClonedNode runs a copy of a follower at a new address. The member moves there only once the
+// original has stopped, and does not move back when that returns.
+func TestClonedNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	c.expectedErrors = []string{"two copies"}
+	leader, followers := c.roles()
+	original := followers[0]
+	leader.put(t, "app", "k", "before")
+	original.stop()
+
+	copies := newCluster(t, 3, stableLeader)
+	copies.expectedErrors = c.expectedErrors
+	clone := copies.nodes[slices.Index(c.nodes, original)]
+	copies.nodes = []*node{clone}
+	runOrFail(t, "install", "-d", "-m", "700", filepath.Dir(clone.data))
+	runOrFail(t, "cp", "-a", original.data, clone.data)
+	copies.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		entries := []any{leader.configEntry("127.0.0.1"), followers[1].configEntry("127.0.0.1"), clone.configEntry("127.0.0.1")}
+		withConfig("Cluster", "Nodes", entries)(doc)
+	})
+	original.start()
+	c.waitReady()
+
+	// wantOnly checks that only one of two running copies is the member, and receives writes.
+	wantOnly := func(member, refused *node) {
+		t.Helper()
+		refused.waitForStatus(t, http.StatusServiceUnavailable, "still running at "+member.raft)
+		_, before, _ := refused.status()
+		leader.moveLeader(t, followers[1]) // each leader dials its members again
+		leader.moveLeader(t, leader)
+		written := leader.put(t, "app", "k", "for "+member.raft)
+		mustDo(t, "GET", member.url+keyPath("app", "k"), adminKey, "", "Confman-Min-Revision", fmt.Sprint(written.Revision))
+		if _, st, _ := refused.status(); st.Revision != before.Revision {
+			t.Errorf("the refused copy went from revision %d to %d", before.Revision, st.Revision)
+		}
+		if !strings.Contains(leader.logOutput(), "and="+refused.raft) {
+			t.Errorf("the leader has not logged the copy at %s", refused.raft)
+		}
+	}
+	countMoves := func() int {
+		return len(slices.DeleteFunc(leader.auditLog(t, ""), func(e eventDoc) bool { return e.Action != actionNodeAdd }))
+	}
+	clone.start()
+	wantOnly(original, clone)
+	if moves := countMoves(); moves != 0 {
+		t.Errorf("got %d moves while the original runs, want 0", moves)
+	}
+
+	original.stop()
+	eventually(t, waitTimeout, func() error {
+		if countMoves() == 0 {
+			return fmt.Errorf("%s has not moved", clone.id)
+		}
+		return clone.checkReady()
+	})
+	original.start() // the files still list its address
+	wantOnly(clone, original)
+	if moves := countMoves(); moves != 1 {
+		t.Errorf("got %d moves, want 1", moves)
+	}
+	original.stop()
+	clone.stop()
+}
