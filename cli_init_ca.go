@@ -89,11 +89,16 @@ func issueCertificate(certFile, keyFile string, addresses []string) error {
 			return err
 		}
 	}
-	names := slices.Clone(old.Leaf.DNSNames)
-	for _, ip := range old.Leaf.IPAddresses {
+	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(certificateNames(old.Leaf), addresses))
+}
+
+// certificateNames returns the host names and IP addresses for which a certificate is valid.
+func certificateNames(cert *x509.Certificate) []string {
+	names := slices.Clone(cert.DNSNames)
+	for _, ip := range cert.IPAddresses {
 		names = append(names, ip.String())
 	}
-	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(names, addresses))
+	return names
 }
 
 // checkExternalCertificate checks that a certificate that init cannot renew covers addresses, and
