@@ -95,7 +95,7 @@ func TestManualNames(t *testing.T) {
 	same(t, "event actions", found(source, `"(`+action+`)"`), found(api, "`("+action+")`"))
 
 	const header = `(Confman-[A-Z][A-Za-z-]+)`
-	peerHeaders := []string{"Confman-Deadline", "Confman-Forwarded", "Confman-Source"} // used only between nodes
+	peerHeaders := []string{"Confman-Deadline", "Confman-Forwarded", "Confman-Source", "Confman-Term"} // used only between nodes
 	same(t, "headers", slices.DeleteFunc(found(source, `"`+header+`"`), func(h string) bool { return slices.Contains(peerHeaders, h) }), found(api, header))
 
 	const variable = `(CONFMAN_[A-Z_]+)`

@@ -103,7 +103,7 @@ func (s *twoSites) play() {
 			return st.Role == "leader"
 		})
 		if !hasLeader || !strings.Contains(first.logOutput(), "belongs to another cluster") {
-			s.checkRunning()
+			s.checkApart(oldStatus.Term)
 			return fmt.Errorf("%s has not refused the old cluster, or that has no leader", first.id)
 		}
 		return nil
@@ -114,7 +114,7 @@ func (s *twoSites) play() {
 	} else {
 		s.checkKeepsLeader(before, write)
 	}
-	s.checkRunning()
+	s.checkApart(oldStatus.Term)
 	s.restored.converge()
 	for _, n := range s.restored.nodes {
 		if got := n.entriesByKey(t, "app"); !maps.Equal(got, acknowledged) {
@@ -130,9 +130,6 @@ func (s *twoSites) play() {
 		}
 		if !slices.ContainsFunc(n.auditLog(t, ""), func(e eventDoc) bool { return e.Hash == oldStatus.Hash }) {
 			t.Errorf("old %s has lost revision %d", n.id, oldStatus.Revision)
-		}
-		if _, st, _ := n.status(); st.Term > oldStatus.Term+1000 || st.Term < oldStatus.Term {
-			t.Errorf("old %s went from term %d to %d", n.id, oldStatus.Term, st.Term)
 		}
 	}
 }
@@ -155,7 +152,14 @@ func (s *twoSites) checkKeepsLeader(before readyDoc, write func(key string)) {
 	}
 }
 
-func (s *twoSites) checkRunning() {
+// checkApart checks that no node has exited, and that no old one has left the terms of its cluster.
+func (s *twoSites) checkApart(oldTerm uint64) {
+	for _, n := range s.lost {
+		_, st, _ := n.status()
+		if isInOldTerms := st.Term >= oldTerm && st.Term < oldTerm+1000; st.Term > 0 && !isInOldTerms {
+			s.t.Fatalf("old %s went from term %d to %d", n.id, oldTerm, st.Term)
+		}
+	}
 	for _, n := range slices.Concat(s.lost, s.restored.nodes) {
 		if !n.running() {
 			s.t.Fatalf("%s in %s has exited", n.id, n.cwd)

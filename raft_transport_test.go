@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
@@ -346,6 +347,16 @@ func TestVotesAfterRestart(t *testing.T) {
 	n.network.rpcTransport.Store(unreachablePeers)
 	from := openTransport(n, hclog.NewNullLogger())
 	n.cfg.Cluster.LowerElectionTimeout = int(waitTimeout.Milliseconds())
+	if err := from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse)); !isDialError(err) {
+		t.Errorf("to a node that has not reported its term: got %v, want a refusal", err)
+	}
+	status := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `{"knows":[%q]}`, opPropose)
+	}))
+	defer status.Close()
+	n.network.rpcTransport.Store(&http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", status.Listener.Addr().String())
+	}})
 	for name, send := range map[string]func() error{
 		"RequestVote": func() error {
 			return from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse))
