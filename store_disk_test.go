@@ -504,7 +504,9 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 		to.network.raftStarted.Store(true)
 		go to.network.acceptLoop()
 		if m.isOld {
-			go http.Serve(to.network.listen(to.network.httpConns), http.NotFoundHandler())
+			statusOnly := http.NewServeMux()
+			statusOnly.HandleFunc("GET /node", to.rpcHandler(to.handleNode))
+			go http.Serve(to.network.listen(to.network.httpConns), statusOnly)
 		} else {
 			go to.servePeers(nil)
 		}
