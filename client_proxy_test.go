@@ -135,6 +135,10 @@ func TestLinkSurvivesRenewal(t *testing.T) {
 	earlier := newHomeShell(t)
 	earlier.mustRun("login", pinned, "-ca", p.rootFile)
 
+	if code, _, stderr := newHomeShell(t).run("", "login", unpinned); code != 1 || strings.Contains(stderr, "truncated") {
+		t.Errorf("a complete link without its CA: got exit code %d, %q; want 1, and no doubt about the link", code, stderr)
+	}
+
 	p.renew()
 	earlier.wantPrefix("1", "get", ns, "A")
 	for _, link := range []string{pinned, unpinned} {
@@ -225,7 +229,7 @@ func TestRedirectAdvice(t *testing.T) {
 		want     string
 	}{
 		{"https://confman.test:8443PATH", "https://confman.test:8443/prefix"},
-		{"https://intranet.test/api/confmanPATH", "https://intranet.test/api/confman/prefix"},
+		{"https://sso.test/signinPATH", ""},
 		{"https://sso.test/authorize?return_to=PATH", ""},
 		{"https://sso.test/api/v2/login", ""},
 		{"/oauth2/start", ""},

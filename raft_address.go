@@ -26,22 +26,27 @@ func (p *peerClient) addresses(id string) (addrs []string) {
 	return addrs
 }
 
-// recordMove remembers the new address of a known node. This cannot wait for a change to the Raft
-// configuration, because the cluster may have no quorum until the node is reachable again.
-func (p *peerClient) recordMove(from nodeConfig, identity uint64) {
-	known, ok := p.identities.Load(from.Id)
-	isSameNode := ok && known == identity
-	if isSameNode && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
-		p.acceptMove(from) // logs a refusal
+// recordMove remembers the new address of a known node, and returns an error if that is a clone's. This
+// cannot wait for a change to the Raft configuration, because the cluster may have no quorum until the
+// node is reachable again.
+func (p *peerClient) recordMove(from nodeConfig, identity uint64) error {
+	if known, _ := p.identities.Load(from.Id); known != identity {
+		return nil
 	}
+	return p.acceptAddress(from)
 }
 
-// acceptMove makes the address that a process claims a candidate, unless checkMove fails.
-func (p *peerClient) acceptMove(to nodeConfig) error {
-	if err := p.checkMove(to); err != nil {
+// acceptAddress makes the address that a process claims a candidate, unless checkMove fails.
+func (p *peerClient) acceptAddress(claimed nodeConfig) error {
+	current, _ := p.node.members.get(claimed.Id)
+	accepted, _ := p.moved.Load(claimed.Id)
+	if claimed.raftAddr() == current.raftAddr() || accepted == claimed {
+		return nil
+	}
+	if err := p.checkMove(claimed); err != nil {
 		return err
 	}
-	p.moved.Store(to.Id, to)
+	p.moved.Store(claimed.Id, claimed)
 	return nil
 }
 
@@ -50,7 +55,8 @@ func (p *peerClient) acceptMove(to nodeConfig) error {
 // One process with two addresses reports the same one wherever it is reached.
 func (p *peerClient) checkMove(to nodeConfig) error {
 	current, isMember := p.node.members.get(to.Id)
-	hasOtherAddress := isMember && !current.idOnly && current.raftAddr() != to.raftAddr()
+	isFromRaft := isMember && !current.idOnly && p.node.term() > 0 // a file may be outdated
+	hasOtherAddress := isFromRaft && current.raftAddr() != to.raftAddr()
 	if !hasOtherAddress || !p.isStillAt(current) {
 		return nil
 	}
@@ -86,19 +92,15 @@ func (p *peerClient) isStillAt(m member) bool {
 // checkAddress returns an error unless the process at one of a node's several addresses is the member
 // of the cluster that is in the given term.
 func (p *peerClient) checkAddress(ctx context.Context, id, address string, term uint64) error {
-	status, err := p.statusAt(ctx, id, address, 0)
-	if err != nil {
+	var status nodeStatus
+	rpc := peerRequest{id: id, path: p.statusPath(id, 0), addresses: []string{address}}
+	if err := p.node.network.send(ctx, rpc, &status); err != nil {
 		return err
 	}
 	if isAcrossRestore(term, status.Term) {
 		return &acrossRestoreError{id, status.Term > term}
 	}
-	current, _ := p.node.members.get(id)
-	accepted, _ := p.moved.Load(id)
-	if status.config().raftAddr() == current.raftAddr() || accepted == status.config() {
-		return nil
-	}
-	return p.acceptMove(status.config())
+	return p.acceptAddress(status.config())
 }
 
 // statusAtAllAddresses queries a node at each of its candidate addresses. One node must not be

@@ -372,6 +372,23 @@ func TestStatusOfCutOffNode(t *testing.T) {
 	c.waitReady()
 }
 
+// TestStatusIgnoresOldCluster checks that the quorum of a cluster from before a restore does not pass for
+// that of the restored one.
+func TestStatusIgnoresOldCluster(t *testing.T) {
+	t.Parallel()
+	old := sharedNode(t)
+	proxy := newNodeProxy(t, old)
+	restored, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/api/v1/cluster" {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Confman-Node", "node1")
+		fmt.Fprintf(w, `{"term":%d,"nodes":[{"id":"node1","role":"candidate","voter":true,"problems":[]}]}`, restoredTerm(restoreGap))
+	})
+	newShell(t, readerKey, &node{url: restored}, old).waitForStatusOutput(1, `^server: `+restored, old.url+` .*restore`)
+}
+
 func TestStatusLowDisk(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, withConfig("Storage", "MinFreeMiB", 1_000_000))
@@ -436,6 +453,28 @@ func TestNodeAddressRoundTrip(t *testing.T) {
 }
 
 // Tests of bootstrapping and split-brain protection.
+
+// TestLeaderToJoin checks which cluster an empty node chooses if its file lists two.
+func TestLeaderToJoin(t *testing.T) {
+	t.Parallel()
+	const first, sibling, second = 2 * restoreGap * termScale, 3*restoreGap*termScale - 1, 4 * restoreGap * termScale
+	for _, tt := range []struct {
+		a, b nodeStatus
+		want string // empty for an error
+	}{
+		{nodeStatus{Term: 7, Leader: "a"}, nodeStatus{Term: 8}, "a"},
+		{nodeStatus{Term: 7, Leader: "a"}, nodeStatus{Term: first, Leader: "b"}, "b"},
+		{nodeStatus{Term: 7, Leader: "a"}, nodeStatus{Term: 2 * restoreGap, Leader: "b"}, "b"},
+		{nodeStatus{Term: 7, Leader: "a"}, nodeStatus{Term: first}, ""},
+		{nodeStatus{Term: second, Leader: "a"}, nodeStatus{Term: sibling, Leader: "b"}, "a"},
+		{nodeStatus{Term: first, Leader: "a"}, nodeStatus{Term: sibling, Leader: "b"}, ""},
+	} {
+		got, _, err := leaderToJoin(map[string]nodeStatus{"a": tt.a, "b": tt.b})
+		if got.Id != tt.want || (err == nil) != (tt.want != "") {
+			t.Errorf("terms %d and %d: got %q, %v; want %q", tt.a.Term, tt.b.Term, got.Id, err, tt.want)
+		}
+	}
+}
 
 // TestBootstrapDecision checks that an empty node bootstraps only if no node can have older data.
 func TestBootstrapDecision(t *testing.T) {

@@ -149,6 +149,7 @@ type nodeStatus struct {
 	Largest string `json:"largest,omitzero"` // with Full; see disk.largestFile
 
 	SyncFailure string `json:"syncFailure,omitzero"` // see readIndex.syncFailure
+	CallerClone string `json:"callerClone,omitzero"` // why it takes the caller for a clone; see checkMove
 
 	Knows    []opName `json:"knows"`    // see gatedOps
 	KnowsApp bool     `json:"knowsApp"` // the role app; a leader of 2d1cdcc asks for it
@@ -164,7 +165,7 @@ func (s nodeStatus) config() nodeConfig { return nodeConfig{s.ID, s.Address, s.A
 type peerClient struct {
 	node       *raftNode
 	identities sync.Map // node ID to the directory identity in its latest status
-	moved      sync.Map // node ID to the nodeConfig that acceptMove has last accepted
+	moved      sync.Map // node ID to the nodeConfig that acceptAddress has last accepted
 	clones     sync.Map // node ID to the nodeConfig whose refusal checkMove has last logged
 }
 
@@ -234,28 +235,50 @@ func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]no
 
 // statusAt returns the status of a node at a specific address, which need not be a known one.
 func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (status nodeStatus, err error) {
-	rpc := peerRequest{id: id, path: p.statusPath(id, 0), timeout: timeout, addresses: []string{address}}
+	rpc := peerRequest{id: id, path: p.withSender("/node", 0), timeout: timeout, addresses: []string{address}}
 	err = p.node.network.send(ctx, rpc, &status)
 	return status, err
 }
 
-// requestJoin asks the leader, as named in the peers' statuses, to start replicating to this node. If
-// those are from both sides of a restore, it asks only the side with the later term. It returns the
-// leader's term and applied index. The index is 0, without an error, if this node is not a member.
-func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (term, index uint64, err error) {
-	var leader member
-	var latestTerm uint64
+// leaderToJoin returns the leader that the peers' statuses name, and its term. If they are from both sides
+// of a restore, only the restored side counts.
+func leaderToJoin(statuses map[string]nodeStatus) (leader member, term uint64, err error) {
+	var latest nodeStatus
 	for _, s := range statuses {
-		latestTerm = max(latestTerm, s.Term)
-		if m := parseMember(s.Leader); m.Id != "" && s.Term >= term {
-			leader, term = m, s.Term
+		if s.Term > latest.Term {
+			latest = s
 		}
 	}
-	if leader.Id == "" || leader.Id == p.node.id {
-		return 0, 0, errors.New("no reachable node knows a leader")
+	for _, id := range slices.Sorted(maps.Keys(statuses)) { // so that the error is stable
+		s := statuses[id]
+		isOtherSide := isAcrossRestore(s.Term, latest.Term)
+		switch named := parseMember(s.Leader); {
+		case s.CallerClone != "":
+			return member{}, 0, errors.New(s.CallerClone)
+		case isOtherSide && !isLaterRestore(latest.Term, s.Term):
+			return member{}, 0, errors.New("Cluster.Nodes lists the nodes of two restored clusters; list only one, or stop the other")
+		case !isOtherSide && named.Id != "" && s.Term >= term:
+			leader, term = named, s.Term
+		}
 	}
-	if isAcrossRestore(term, latestTerm) {
-		return 0, 0, fmt.Errorf("node %s leads the cluster from before a restore, and the restored one has no leader", leader.Id)
+	if leader.Id == "" {
+		return member{}, 0, errNoKnownLeader
+	}
+	return leader, term, nil
+}
+
+var errNoKnownLeader = errors.New("no reachable node knows a leader")
+
+// requestJoin asks the leader, as named in the peers' statuses, to start replicating to this node. It
+// returns the leader's term and applied index. The index is 0, without an error, if this node is not a
+// member.
+func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (term, index uint64, err error) {
+	leader, term, err := leaderToJoin(statuses)
+	if err != nil {
+		return 0, 0, err
+	}
+	if leader.Id == p.node.id {
+		return 0, 0, errNoKnownLeader
 	}
 
 	err = p.node.network.send(p.node.ctx, peerRequest{
@@ -362,11 +385,15 @@ func (n *raftNode) handleNode(_ context.Context, q url.Values) (any, error) {
 	from := parseMember(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
 	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
-	n.peers.recordMove(from.nodeConfig, identity)
+	cloneErr := n.peers.recordMove(from.nodeConfig, identity)
 	if term, err := strconv.ParseUint(q.Get("leads"), 10, 64); err == nil {
 		n.oldCluster.calledByLeader(from.Id, term)
 	}
-	return n.localStatus(from.Id, identity, revision)
+	status, err := n.localStatus(from.Id, identity, revision)
+	if cloneErr != nil {
+		status.CallerClone = cloneErr.Error()
+	}
+	return status, err
 }
 
 // localStatus returns this node's status for the caller with the given ID and directory identity.

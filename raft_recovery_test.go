@@ -907,9 +907,10 @@ func TestInvalidMembershipChanges(t *testing.T) {
 		withConfig("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), duplicate.configEntry("127.0.0.1")})(doc)
 		withConfig("Storage", "DataPath", filepath.Dir(duplicate.data))(doc)
 	})
+	c.expectedErrors = append(c.expectedErrors, "two copies")
 	duplicate.start()
 	defer duplicate.kill()
-	duplicate.waitForStatus(t, http.StatusServiceUnavailable, "another node at "+follower.raft)
+	duplicate.waitForStatus(t, http.StatusServiceUnavailable, " at "+follower.raft)
 	leader.waitForMembers(t, "node1", "node2", "node3")
 	if rev := leader.clusterStatus(t).Revision; rev != 1 {
 		t.Errorf("revision after rejected changes = %d, want 1", rev)

@@ -67,17 +67,6 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 // errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
 var errPeerTooOld = errors.New("upgrade the cluster through each release up to c358db7 first, or stop all nodes and start this version on their data")
 
-// maxTermDistance is more elections than a node of a cluster can miss. A restore starts much further
-// from every other term (see restoredTerm), so a term identifies the side of a restore. A revision does
-// not: it is in no Raft RPC, and is 0 while a node rebuilds its store.
-const maxTermDistance = 1_000_000
-
-// isAcrossRestore reports whether a restore separates nodes in the given terms. A node that has not
-// started Raft is in term 0, and on neither side.
-func isAcrossRestore(a, b uint64) bool {
-	return min(a, b) > 0 && max(a, b)-min(a, b) > maxTermDistance
-}
-
 // An acrossRestoreError is the conflict with a peer on the other side of a restore.
 type acrossRestoreError struct {
 	peer           string
@@ -123,10 +112,15 @@ func (h *historyGuard) logRefusal(id string, conflict error) {
 }
 
 // admit decides whether Raft may use a new connection to a peer. The peer must have reported its term,
-// because an older version does not check the term of what it receives.
+// because an older version does not check the term of what it receives. And it must not take this node
+// for a clone, because Raft would vote for a clone of its leader.
 func (h *historyGuard) admit(ctx context.Context, id string) error {
-	if _, err := h.node.peers.awaitStatus(ctx, id, 0); err != nil {
+	status, err := h.node.peers.awaitStatus(ctx, id, 0)
+	if err != nil {
 		return err
+	}
+	if status.CallerClone != "" {
+		return errors.New(status.CallerClone)
 	}
 	return h.check(ctx, id)
 }

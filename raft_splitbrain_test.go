@@ -5,6 +5,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -50,7 +51,7 @@ func TestSiteReturns(t *testing.T) {
 	schedules := map[string]siteLoss{
 		"five voters": {lostVoters: 3, survivors: 2, restoredVoters: 2, lateWrites: 3, listsLostNodes: true, losesPower: true},
 		"released node with a reused ID": {
-			lostVoters: 2, survivors: 1, restoredVoters: 2, reusesID: true, listsLostNodes: true, losesPower: true, lostRunRelease: true,
+			lostVoters: 2, survivors: 1, restoredVoters: 3, reusesID: true, listsLostNodes: true, losesPower: true, lostRunRelease: true,
 		},
 	}
 	rng := seededRand(t)
@@ -114,6 +115,7 @@ func (s *twoSites) play() {
 	} else {
 		s.checkKeepsLeader(before, write)
 	}
+	s.replaceNewNode()
 	s.checkApart(oldStatus.Term)
 	s.restored.converge()
 	for _, n := range s.restored.nodes {
@@ -150,6 +152,22 @@ func (s *twoSites) checkKeepsLeader(before readyDoc, write func(key string)) {
 	if !s.lostRunRelease {
 		newShell(t, adminKey, s.lost[0]).waitForStatusOutput(1, `^`+first.id+` .*restore`)
 	}
+}
+
+// replaceNewNode starts the third node of the restored cluster empty, if the old cluster lacks its ID.
+// Its file may list the leader's ID with the address of an old node.
+func (s *twoSites) replaceNewNode() {
+	nodes := s.restored.nodes
+	hasOldID := s.reusesID && s.survivors == 2
+	listsSibling := s.listsLostNodes && s.reusesBackup && s.earlierRestores > 0 // see leaderToJoin
+	if len(nodes) < 3 || hasOldID || listsSibling {
+		return
+	}
+	nodes[0].moveLeader(s.t, nodes[1])
+	nodes[2].stop()
+	nodes[2].wipe()
+	nodes[2].start()
+	s.restored.waitReady()
 }
 
 // checkApart checks that no node has exited, and that no old one has left the terms of its cluster.
@@ -402,29 +420,77 @@ func TestShrinkToOneVoter(t *testing.T) {
 	}
 }
 
+// clone returns a copy of a node at a new address. It has not been started.
+func (c *cluster) clone(t *testing.T, original *node) *node {
+	copies := newCluster(t, len(c.nodes), stableLeader)
+	copies.expectedErrors = c.expectedErrors
+	clone := copies.nodes[slices.Index(c.nodes, original)]
+	copies.nodes = []*node{clone}
+	c.converge()
+	original.pause()
+	runOrFail(t, "install", "-d", "-m", "700", filepath.Dir(clone.data))
+	runOrFail(t, "cp", "-a", original.data, clone.data)
+	original.resume()
+	copies.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		entries := []any{clone.configEntry("127.0.0.1")}
+		for _, n := range c.nodes {
+			if n != original {
+				entries = append(entries, n.configEntry("127.0.0.1"))
+			}
+		}
+		withConfig("Cluster", "Nodes", entries)(doc)
+	})
+	return clone
+}
+
+// startSettledCluster starts three nodes, and waits until the leader has stored their addresses.
+func startSettledCluster(t *testing.T) *cluster {
+	c := startCluster(t, 3, stableLeader)
+	c.expectedErrors = []string{"two copies"}
+	eventually(t, waitTimeout, func() error {
+		stored := 0
+		for _, n := range c.nodes {
+			stored += strings.Count(n.logOutput(), "command=AddNonvoter")
+		}
+		if stored < 3 {
+			return fmt.Errorf("the leader has stored %d addresses", stored)
+		}
+		return nil
+	})
+	c.leader().put(t, "app", "k", "before")
+	return c
+}
+
+// TestClonedLeader checks that the followers do not elect a copy of their leader, whose log is as long.
+func TestClonedLeader(t *testing.T) {
+	t.Parallel()
+	c := startSettledCluster(t)
+	leader := c.leader()
+	clone := c.clone(t, leader)
+	c.leader()
+	before := c.converge()
+	clone.start()
+	eventually(t, waitTimeout, func() error {
+		if _, st, _ := c.nodes[0].status(); st.Term > before.Term {
+			t.Fatalf("the clone has caused an election: %+v", st)
+		}
+		if len(found(clone.logOutput(), `(requestVote.*still running at)`)) < 2 {
+			return errors.New("the clone has not been refused by both followers")
+		}
+		return nil
+	})
+	clone.waitForStatus(t, http.StatusServiceUnavailable, "still running at "+leader.raft)
+	clone.stop()
+}
+
 // TestClonedNode runs a copy of a follower at a new address. The member moves there only once the
 // original has stopped, and does not move back when that returns.
 func TestClonedNode(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, stableLeader)
-	c.expectedErrors = []string{"two copies"}
+	c := startSettledCluster(t)
 	leader, followers := c.roles()
 	original := followers[0]
-	leader.put(t, "app", "k", "before")
-	original.stop()
-
-	copies := newCluster(t, 3, stableLeader)
-	copies.expectedErrors = c.expectedErrors
-	clone := copies.nodes[slices.Index(c.nodes, original)]
-	copies.nodes = []*node{clone}
-	runOrFail(t, "install", "-d", "-m", "700", filepath.Dir(clone.data))
-	runOrFail(t, "cp", "-a", original.data, clone.data)
-	copies.writeNodeConfigs(func(_ *node, doc map[string]any) {
-		entries := []any{leader.configEntry("127.0.0.1"), followers[1].configEntry("127.0.0.1"), clone.configEntry("127.0.0.1")}
-		withConfig("Cluster", "Nodes", entries)(doc)
-	})
-	original.start()
-	c.waitReady()
+	clone := c.clone(t, original)
 
 	// wantOnly checks that only one of two running copies is the member, and receives writes.
 	wantOnly := func(member, refused *node) {
