@@ -48,7 +48,7 @@ func startBalancedCluster(t *testing.T) (*cluster, *nginxBalancer) {
 		"10.0.1.10:5000", c.nodes[0].api, "10.0.1.11:5000", c.nodes[1].api, "10.0.1.12:5000", c.nodes[2].api,
 		"listen 443", "listen "+address, "/etc/nginx", b.dir,
 	).Replace(site)
-	writeFile(t, filepath.Join(b.dir, "nginx.conf"), `daemon off; user root; pid pid; error_log stderr; events {}
+	writeFile(t, filepath.Join(b.dir, "nginx.conf"), `daemon off; user root; pid pid; error_log error.log; events {}
 		http {
 			access_log off;
 			client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
@@ -56,6 +56,11 @@ func startBalancedCluster(t *testing.T) (*cluster, *nginxBalancer) {
 	leaf := b.writeCertificate()
 	b.cmd = exec.Command(requireTool(t, "nginx"), "-p", b.dir, "-c", "nginx.conf")
 	b.cmd.Stderr = t.Output()
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(b.errorLog())
+		}
+	})
 	if err := b.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -65,6 +70,11 @@ func startBalancedCluster(t *testing.T) (*cluster, *nginxBalancer) {
 	})
 	b.waitForCertificate(leaf)
 	return c, b
+}
+
+func (b *nginxBalancer) errorLog() string {
+	log, _ := os.ReadFile(filepath.Join(b.dir, "error.log"))
+	return string(log)
 }
 
 func (b *nginxBalancer) writeCertificate() *x509.Certificate {
@@ -91,8 +101,7 @@ func (b *nginxBalancer) waitForCertificate(want *x509.Certificate) {
 	})
 }
 
-// renew replaces the certificate and its intermediate. The reload also makes nginx forget which
-// nodes have failed.
+// renew replaces the certificate and its intermediate.
 func (b *nginxBalancer) renew() {
 	leaf := b.writeCertificate()
 	b.cmd.Process.Signal(syscall.SIGHUP)
@@ -171,20 +180,32 @@ func TestBehindNginx(t *testing.T) {
 	admin.wantPrefix("2", "get", "shop", "LEVEL")
 	waitForStarts(t, instances, "1 2", "1 2 bad 2")
 
-	// Round-robin sends some of these writes to each node. shell.run would repeat one that times out.
-	writeEach := func(key string) {
-		for i := range 6 {
-			if out, err := admin.command("set", "other", fmt.Sprint(key, "=", i)).CombinedOutput(); err != nil {
-				t.Fatalf("write %d of %s: %v: %s", i, key, err, out)
-			}
+	writes := 0
+	write := func() {
+		writes++
+		cmd := admin.command("set", "other", fmt.Sprint("K=", writes)) // shell.run would repeat it after a timeout
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("write %d: %v: %s", writes, err, out)
 		}
-		admin.wantExit(0, "", "set shop LEVEL="+key+" -wait 2m -m "+key, "2 of 2")
-		follower.waitForNote(key)
+	}
+	writeEach := func(level string) {
+		for range 2 * len(c.nodes) {
+			write()
+		}
+		admin.wantExit(0, "", "set shop LEVEL="+level+" -wait 2m -m "+level, "2 of 2")
+		follower.waitForNote(level)
 	}
 	dead := c.followers()[0]
 	dead.kill()
 	dropPackets(t, dead.api)
-	b.renew() // or a refused connection would have made nginx skip the node
+	b.cmd.Process.Signal(syscall.SIGHUP) // or nginx would skip the node for a while, after a refused connection
+	eventually(t, waitTimeout, func() error {
+		write()
+		if !strings.Contains(b.errorLog(), "timed out") {
+			return errors.New("nginx has not given up on the dead node")
+		}
+		return nil
+	})
 	writeEach("dropped")
 	admin.wantExit(0, "", "backup file")
 	admin.wantExit(1, "", "status", "unreachable")

@@ -34,6 +34,9 @@ type siteLoss struct {
 	lostRunRelease        bool // they run latestRelease
 }
 
+// isSibling reports whether both clusters are restored from the same backup.
+func (s siteLoss) isSibling() bool { return s.reusesBackup && s.earlierRestores > 0 }
+
 func randomSiteLoss(rng *rand.Rand) siteLoss {
 	coin := func() bool { return rng.IntN(2) == 0 }
 	s := siteLoss{
@@ -98,18 +101,26 @@ func (s *twoSites) play() {
 
 	s.setLost(false)
 	first := s.restored.nodes[0]
+	// The release refuses another restore of its backup by the hashes, and then sends it no term.
+	goesUnnoticed := s.lostRunRelease && s.isSibling() && !s.listsLostNodes
+	hasMet := func() bool {
+		if goesUnnoticed {
+			return strings.Contains(s.lost[0].logOutput(), "different history")
+		}
+		return strings.Contains(first.logOutput(), "belongs to another cluster")
+	}
 	eventually(t, waitTimeout, func() error { // until the lost nodes have a leader, which has met this node
 		hasLeader := slices.ContainsFunc(s.lost, func(n *node) bool {
 			_, st, _ := n.status()
 			return st.Role == "leader"
 		})
-		if !hasLeader || !strings.Contains(first.logOutput(), "belongs to another cluster") {
+		if !hasLeader || !hasMet() {
 			s.checkApart(oldStatus.Term)
 			return fmt.Errorf("%s has not refused the old cluster, or that has no leader", first.id)
 		}
 		return nil
 	})
-	if s.restoredVoters == 1 {
+	if s.restoredVoters == 1 && !goesUnnoticed {
 		first.waitForStatus(t, http.StatusServiceUnavailable, "still leads the previous cluster")
 		first.wantWriteRefused(t)
 	} else {
@@ -159,7 +170,7 @@ func (s *twoSites) checkKeepsLeader(before readyDoc, write func(key string)) {
 func (s *twoSites) replaceNewNode() {
 	nodes := s.restored.nodes
 	hasOldID := s.reusesID && s.survivors == 2
-	listsSibling := s.listsLostNodes && s.reusesBackup && s.earlierRestores > 0 // see leaderToJoin
+	listsSibling := s.listsLostNodes && s.isSibling() // see leaderToJoin
 	if len(nodes) < 3 || hasOldID || listsSibling {
 		return
 	}
