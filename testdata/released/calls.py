@@ -39,6 +39,9 @@ MALFORMED = {400, 405, 415, 422}
 PROSE_FIELDS = {"detail", "notes", "reason", "title"}
 TIME_PATHS = {"body/record/version"}
 
+# The leader counts the groups on a timer, so two runs of one version differ in these numbers.
+TIMER_COUNTS = re.compile(r"body/record/groups/\d+")
+
 # These may also be absent.
 VOLATILE_FIELDS = {"stalenessMs", "term", "lastUsed", "nextCursor"}
 
@@ -172,6 +175,8 @@ def differences(old: JSON, new: JSON, path: str) -> Iterator[str]:
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for i, item in enumerate(old):
             yield from differences(item, new[i], f"{path}/{i}")
+    elif TIMER_COUNTS.fullmatch(path) and type(old) is type(new):
+        return
     elif type(old) is not type(new) or mask(old) != mask(new):
         yield f"{path}: was {mask(old)[:200]!r}, is {mask(new)[:200]!r}"
 
