@@ -871,6 +871,21 @@ func newCountingServer(t *testing.T, handler http.HandlerFunc) (url string, requ
 	return srv.URL, requests
 }
 
+// withResponse returns a proxy to n that responds to one path itself, as a node would.
+func (n *node) withResponse(t *testing.T, path string, status int, body string) *node {
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != path {
+			proxy.ServeHTTP(w, r)
+			return
+		}
+		w.Header().Set("Confman-Node", n.id)
+		w.WriteHeader(status)
+		io.WriteString(w, body)
+	})
+	return &node{url: url}
+}
+
 // nativeRoutes returns all routes except Consul's, which docs/reference/consul.md and
 // http_consul_test.go cover.
 func nativeRoutes() []route {

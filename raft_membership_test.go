@@ -377,16 +377,9 @@ func TestStatusOfCutOffNode(t *testing.T) {
 func TestStatusIgnoresOldCluster(t *testing.T) {
 	t.Parallel()
 	old := sharedNode(t)
-	proxy := newNodeProxy(t, old)
-	restored, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/api/v1/cluster" {
-			proxy.ServeHTTP(w, r)
-			return
-		}
-		w.Header().Set("Confman-Node", "node1")
-		fmt.Fprintf(w, `{"term":%d,"nodes":[{"id":"node1","role":"candidate","voter":true,"problems":[]}]}`, restoredTerm(restoreGap))
-	})
-	newShell(t, readerKey, &node{url: restored}, old).waitForStatusOutput(1, `^server: `+restored, old.url+` .*restore`)
+	view := fmt.Sprintf(`{"term":%d,"nodes":[{"id":"node1","role":"candidate","voter":true,"problems":[]}]}`, restoredTerm(restoreGap))
+	restored := old.withResponse(t, "/api/v1/cluster", http.StatusOK, view)
+	newShell(t, readerKey, restored, old).waitForStatusOutput(1, `^server: `+restored.url, old.url+` .*restore`)
 }
 
 func TestStatusLowDisk(t *testing.T) {

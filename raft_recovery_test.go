@@ -308,18 +308,11 @@ func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	c.waitReady()
 }
 
-// TestReplacementBootstrappedAlone covers a replacement machine whose packaged service bootstrapped
-// a cluster of its own before it got the real configuration. It must reject writes and report why.
-func TestReplacementBootstrappedAlone(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	c.expectedErrors = []string{"previous cluster is still running", "leader of another cluster", "different history"}
-	lost := c.nodes[0]
-	c.nodes[1].put(t, "app", "k", "v")
+// formOwnCluster starts a node empty, with a file that lists only itself, and gives it a history of its
+// own. It then stops the node.
+func (c *cluster) formOwnCluster(t *testing.T, lost *node) {
 	lost.kill()
 	lost.wipe()
-
-	clusterArgs := lost.args
 	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
 	single.writeNodeConfigs(func(n *node, doc map[string]any) {
 		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
@@ -336,6 +329,18 @@ func TestReplacementBootstrappedAlone(t *testing.T) {
 		n.resume()
 	}
 	waitForLeader(t, others)
+}
+
+// TestReplacementBootstrappedAlone covers a replacement machine whose packaged service bootstrapped
+// a cluster of its own before it got the real configuration. It must reject writes and report why.
+func TestReplacementBootstrappedAlone(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.expectedErrors = []string{"previous cluster is still running", "leader of another cluster", "different history"}
+	lost := c.nodes[0]
+	c.nodes[1].put(t, "app", "k", "v")
+	clusterArgs := lost.args
+	c.formOwnCluster(t, lost)
 
 	lost.args = clusterArgs
 	lost.start()

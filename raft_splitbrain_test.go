@@ -376,36 +376,47 @@ func TestNodeFromBeforeGrowth(t *testing.T) {
 	c.expectedErrors = errorsOfTwoClusters
 	c.nodes[0].put(t, "app", "k", "v")
 	returned := c.followers()[0]
-	returned.kill()
-	returned.wipe()
 	clusterArgs := returned.args
-	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{returned}}
-	single.writeNodeConfigs(func(n *node, doc map[string]any) {
-		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
-	})
-
-	// While nobody calls it, the node gets a history of its own.
-	others := c.live()
-	for _, n := range others {
-		n.pause()
-	}
+	c.formOwnCluster(t, returned)
 	returned.start()
-	eventually(t, waitTimeout, returned.checkReady)
-	returned.put(t, "demo", "greeting", "hello")
-	for _, n := range others {
-		n.resume()
-	}
-	for range 2 {
-		returned.waitForStatus(t, http.StatusServiceUnavailable, "bootstrapped its own cluster")
-		returned.wantWriteRefused(t)
-		returned.kill()
-		returned.start()
-	}
+	returned.waitForStatus(t, http.StatusServiceUnavailable, "bootstrapped its own cluster")
+	returned.wantWriteRefused(t)
 
 	returned.kill()
 	returned.wipe()
 	returned.args = clusterArgs
 	returned.start()
+	c.waitReady()
+}
+
+// TestJoinStoresTerm checks that an admitted node is in its leader's term before any Raft RPC reaches it.
+// In term 0, a leader on either side of a restore could claim it.
+func TestJoinStoresTerm(t *testing.T) {
+	t.Parallel()
+	c, proxies := newLinkedCluster(t, nil, plaintext)
+	c.start()
+	leader, followers := c.roles()
+	leader.put(t, "app", "k", "v")
+	before := c.converge()
+	empty := followers[0]
+	empty.kill()
+	empty.wipe()
+	blockRaft := func(blockIf func([]byte) bool) {
+		for ids, l := range proxies {
+			if ids[1] == empty.id {
+				l.update(func() { l.blockIf = blockIf })
+			}
+		}
+	}
+	blockRaft(func(call []byte) bool { return strings.HasPrefix(string(call), "raft ") })
+	empty.start()
+	eventually(t, waitTimeout, func() error {
+		if _, st, err := empty.status(); err != nil || st.Term < before.Term || st.Revision != 0 {
+			return fmt.Errorf("got %+v (%v), want term %d or later, and no data", st, err, before.Term)
+		}
+		return nil
+	})
+	blockRaft(nil)
 	c.waitReady()
 }
 

@@ -586,6 +586,9 @@ func TestForwardDeadline(t *testing.T) {
 	deadlines := make(chan string, 1)
 	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		deadlines <- r.Header.Get("Confman-Deadline")
+		if r.Header[headerTerm] == nil {
+			t.Error("the forwarded write has no term")
+		}
 		w.WriteHeader(http.StatusConflict) // on success, the follower would wait for the revision
 	}))
 	defer leader.Close()

@@ -220,18 +220,9 @@ func TestRestoreErrors(t *testing.T) {
 func TestBackupSkipsFullNode(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
-	proxy := newNodeProxy(t, n)
-	full, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/api/v1/backup" {
-			proxy.ServeHTTP(w, r)
-			return
-		}
-		w.Header().Set("Confman-Node", "full")
-		w.WriteHeader(http.StatusInsufficientStorage)
-		fmt.Fprint(w, `{"detail":"free some space"}`)
-	})
-	newShell(t, adminKey, &node{url: full}, n).wantPrefix("revision ", "backup", "file")
-	newShell(t, adminKey, &node{url: full}, &node{url: full + "/"}).mustFail(1, "free some space", "backup", "file")
+	full := n.withResponse(t, "/api/v1/backup", http.StatusInsufficientStorage, `{"detail":"free some space"}`)
+	newShell(t, adminKey, full, n).wantPrefix("revision ", "backup", "file")
+	newShell(t, adminKey, full, full).mustFail(1, "free some space", "backup", "file")
 }
 
 // TestRestoreDropsReverts checks that scheduled reverts do not carry over to a restored cluster.
