@@ -367,8 +367,8 @@ func (g *oldClusterGuard) monitor() error {
 }
 
 // findLeader asks the nodes that have not joined this node's cluster for their leader, and returns
-// its ID or "". If two nodes were restored from the same backup and both are already leaders, the
-// one in the later term yields.
+// its ID or "". If two sole voters were restored from the same backup and both are already leaders, the
+// one in the later term yields. A leader with a follower never does, whatever its term.
 func (g *oldClusterGuard) findLeader() string {
 	hasJoined := func(m member) bool {
 		listed, _ := g.node.members.get(m.Id)
@@ -382,7 +382,8 @@ func (g *oldClusterGuard) findLeader() string {
 		status := r.value
 		leader := parseMember(status.Leader).Id
 		isOther := leader != "" && leader != g.node.id
-		peerYields := g.node.isLeader() && status.Term >= g.node.term()
+		mayBeSoleVoter := status.Role != "follower"
+		peerYields := mayBeSoleVoter && g.node.isLeader() && status.Term >= g.node.term()
 		if isOther && !peerYields && !g.isFormerLeader(status.Term) {
 			return leader
 		}

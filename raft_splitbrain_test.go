@@ -28,6 +28,7 @@ type siteLoss struct {
 	lateWrites            int  // that the backup lacks
 	earlierRestores       int
 	reusesBackup          bool // of the latest earlier restore
+	hasEarlierTerm        bool // with isSibling, the restored cluster draws the earlier term
 	listsLostNodes        bool // in the files of the restored cluster
 	isPartition           bool // otherwise the lost nodes stop, and boot again
 	losesPower            bool // so the lost nodes rebuild state.db
@@ -37,12 +38,19 @@ type siteLoss struct {
 // isSibling reports whether both clusters are restored from the same backup.
 func (s siteLoss) isSibling() bool { return s.reusesBackup && s.earlierRestores > 0 }
 
+// laterTerm returns a term just above those that the restore of a sibling can draw. Giving it to one
+// sibling makes their order depend on the seed.
+func (s siteLoss) laterTerm() uint64 {
+	endOfRange := uint64(2*s.earlierRestores+1) * restoreGap * termScale // see restoredTerm
+	return endOfRange + 100*maxTermDistance
+}
+
 func randomSiteLoss(rng *rand.Rand) siteLoss {
 	coin := func() bool { return rng.IntN(2) == 0 }
 	s := siteLoss{
 		lostVoters: 2 + rng.IntN(2), restoredVoters: 1 + rng.IntN(3), reusesID: coin(), lateWrites: 3 * rng.IntN(2),
 		earlierRestores: rng.IntN(3), reusesBackup: coin(), listsLostNodes: coin(), isPartition: coin(),
-		losesPower: coin(), lostRunRelease: coin(),
+		losesPower: coin(), lostRunRelease: coin(), hasEarlierTerm: coin(),
 	}
 	s.survivors = 1 + rng.IntN(s.lostVoters-1)
 	return s
@@ -56,9 +64,13 @@ func TestSiteReturns(t *testing.T) {
 		"released node with a reused ID": {
 			lostVoters: 2, survivors: 1, restoredVoters: 3, reusesID: true, listsLostNodes: true, losesPower: true, lostRunRelease: true,
 		},
+		"released sibling in a later term": {
+			lostVoters: 2, survivors: 1, restoredVoters: 1, earlierRestores: 1, reusesBackup: true, hasEarlierTerm: true,
+			listsLostNodes: true, isPartition: true, lostRunRelease: true,
+		},
 	}
 	rng := seededRand(t)
-	for i := range slowRounds(3, 60) {
+	for i := range slowRounds(2, 60) {
 		schedules[fmt.Sprint(i)] = randomSiteLoss(rng)
 	}
 	runConcurrently(t, slices.Sorted(maps.Keys(schedules)), func(t *testing.T, name string) {
@@ -240,6 +252,9 @@ func (s *twoSites) startOldCluster() (backup string, entries map[string]entryDoc
 	if s.earlierRestores > 0 {
 		backup = backupAfterRestores(t, s.earlierRestores-1)
 		first.restore(t, backup)
+		if s.isSibling() && s.hasEarlierTerm {
+			first.setTerm(s.laterTerm())
+		}
 		first.start()
 		s.old.waitReady()
 	}
@@ -320,6 +335,9 @@ func (s *twoSites) startRestoredCluster(backup string) {
 		withConfig("Cluster", "Nodes", slices.Collect(maps.Values(entries)))(doc)
 	})
 	c.nodes[0].restore(s.t, backup)
+	if s.isSibling() && !s.hasEarlierTerm {
+		c.nodes[0].setTerm(s.laterTerm())
+	}
 	for _, n := range c.nodes {
 		n.start()
 		c.waitReady()
