@@ -727,6 +727,9 @@ func TestJWTAuth(t *testing.T) {
 	var requests atomic.Int32
 	ci := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
+		if !r.Close {
+			t.Error("the CLI keeps its connection to GitHub, which a firewall may drop before the next token")
+		}
 		if r.Header.Get("Authorization") != "Bearer job" || r.URL.Query().Get("api-version") != "2.0" {
 			w.WriteHeader(http.StatusForbidden)
 			return

@@ -1204,6 +1204,30 @@ func TestConsoleUnknownOutcome(t *testing.T) {
 	}
 }
 
+// TestConsoleBehindTLSProxy checks that a tab whose proxy fails offers no link to a node without TLS,
+// to which it would carry the API key.
+func TestConsoleBehindTLSProxy(t *testing.T) {
+	b := launchBrowser(t, t.TempDir(), "chromium-headless-shell", "--ignore-certificate-errors")
+	upstream := newNodeProxy(t, consoleCluster(t).nodes[0])
+	var isDown atomic.Bool
+	proxy := startTLSProxy(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isDown.Load() && !strings.HasPrefix(r.URL.Path, "/console/") { // the tab may still be loading modules
+			w.WriteHeader(http.StatusBadGateway)
+			return
+		}
+		upstream.ServeHTTP(w, r)
+	}))
+	t.Cleanup(b.quit) // before the proxy, which would wait for the event stream
+	p := b.openSignedIn(&node{id: "proxy", url: proxy.url, api: strings.TrimPrefix(proxy.url, "https://")}, adminKey, "#/")
+	p.allowErrors("502")
+	p.waitFor(`state.cluster.nodes.filter(node => node.role !== 'unreachable').length === 3`)
+	isDown.Store(true)
+	p.waitText("not responding", "#notices")
+	if links := p.evalString(`[...document.querySelectorAll('#notices a[target]')].join()`); links != "" {
+		t.Errorf("got links to %s, want none", links)
+	}
+}
+
 // TestConsoleOutage checks that an open tab reports node failures and keeps unsaved input.
 func TestConsoleOutage(t *testing.T) {
 	b := openBrowser(t)
