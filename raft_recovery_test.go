@@ -235,18 +235,7 @@ func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	backup := second.backup(t, "?consistent").file
 	second.put(t, "app", "k", "after the backup")
 	original := *restored
-
-	// configureNodes gives the restored node its own configuration, listing these nodes.
-	configureNodes := func(nodes ...*node) {
-		single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{restored}}
-		single.writeNodeConfigs(func(_ *node, doc map[string]any) {
-			var entries []any
-			for _, n := range nodes {
-				entries = append(entries, n.configEntry("127.0.0.1"))
-			}
-			withConfig("Cluster", "Nodes", entries)(doc)
-		})
-	}
+	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{restored}}
 
 	// checkRejectsWrites starts the restored node and attempts writes until it reports the old
 	// cluster's leader.
@@ -272,11 +261,11 @@ func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	}{
 		{"outbound only", func() {
 			restored.assignNewPorts()
-			configureNodes(restored, second, third)
+			single.listOnly(second, third)
 		}},
 		{"inbound only", func() {
 			*restored = original
-			configureNodes(restored)
+			single.listOnly()
 		}},
 		{"both directions", func() { restored.args = original.args }},
 	} {
@@ -314,9 +303,7 @@ func (c *cluster) formOwnCluster(t *testing.T, lost *node) {
 	lost.kill()
 	lost.wipe()
 	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
-	single.writeNodeConfigs(func(n *node, doc map[string]any) {
-		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
-	})
+	single.listOnly()
 	others := c.live()
 	for _, n := range others {
 		n.pause() // a node does not bootstrap once a peer has contacted it

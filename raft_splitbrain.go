@@ -367,8 +367,7 @@ func (g *oldClusterGuard) monitor() error {
 }
 
 // findLeader asks the nodes that have not joined this node's cluster for their leader, and returns
-// its ID or "". If two sole voters were restored from the same backup and both are already leaders, the
-// one in the later term yields. A leader with a follower never does, whatever its term.
+// its ID or "".
 func (g *oldClusterGuard) findLeader() string {
 	hasJoined := func(m member) bool {
 		listed, _ := g.node.members.get(m.Id)
@@ -381,14 +380,24 @@ func (g *oldClusterGuard) findLeader() string {
 	for r := range fanOut(memberIDs(slices.DeleteFunc(g.node.members.known(), hasJoined)), query) {
 		status := r.value
 		leader := parseMember(status.Leader).Id
-		isOther := leader != "" && leader != g.node.id
-		mayBeSoleVoter := status.Role != "follower"
-		peerYields := mayBeSoleVoter && g.node.isLeader() && status.Term >= g.node.term()
-		if isOther && !peerYields && !g.isFormerLeader(status.Term) {
+		isSelf := leader == g.node.id && !isAcrossRestore(status.Term, g.node.term())
+		if leader != "" && !isSelf && !g.mayIgnore(status) && !g.isFormerLeader(status.Term) {
 			return leader
 		}
 	}
 	return ""
+}
+
+// mayIgnore reports whether this node may keep accepting writes although a peer names another leader.
+// Of two leaders, the one in the later term is the newer, and yields if it is a sole voter. But two
+// restores of one cluster draw their terms in random order, and a leader with a follower never yields.
+func (g *oldClusterGuard) mayIgnore(peer nodeStatus) bool {
+	term := g.node.term()
+	if !g.node.isLeader() || peer.Term < term {
+		return false
+	}
+	isInRandomOrder := isAcrossRestore(peer.Term, term) && !isLaterRestore(peer.Term, term)
+	return !isInRandomOrder || peer.Role != "follower"
 }
 
 // checkRPC returns an error if a Raft RPC cannot come from this node's cluster. After a restore,

@@ -386,6 +386,70 @@ func TestRestoredClusterUpgrades(t *testing.T) {
 	}
 }
 
+// listOnly gives each node of a cluster a file that lists that cluster's nodes, and others.
+func (c *cluster) listOnly(others ...*node) {
+	c.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		var entries []any
+		for _, n := range slices.Concat(c.nodes, others) {
+			entries = append(entries, n.configEntry("127.0.0.1"))
+		}
+		withConfig("Cluster", "Nodes", entries)(doc)
+	})
+}
+
+// TestRestoreWithLeadersID restores a node on a new machine, under the ID of the old cluster's leader.
+// It can reach only the followers, whose leader it must not take for itself.
+func TestRestoreWithLeadersID(t *testing.T) {
+	t.Parallel()
+	old := startCluster(t, 3, stableLeader)
+	old.expectedErrors = errorsOfTwoClusters
+	leader, followers := old.roles()
+	leader.put(t, "app", "k", "v")
+
+	c := newCluster(t, 3)
+	c.expectedErrors = errorsOfTwoClusters
+	restored := c.nodes[slices.Index(old.nodes, leader)]
+	c.nodes = []*node{restored}
+	c.listOnly(followers...)
+	restored.restore(t, leader.backup(t, "").file)
+	restored.start()
+	restored.waitForStatus(t, http.StatusServiceUnavailable, "still leads the previous cluster")
+	restored.wantWriteRefused(t)
+	restored.stop()
+}
+
+// TestCopyOnRemovedNodes restores a backup of a cluster on the nodes that it has removed. The last voter
+// still lists them, and must keep accepting writes, because the copy is not its previous cluster.
+func TestCopyOnRemovedNodes(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	c.expectedErrors = errorsOfTwoClusters
+	last, removed := c.roles()
+	last.put(t, "app", "k", "v")
+	for _, n := range removed {
+		newShell(t, adminKey, last).wantExit(0, "", "node rm "+n.id)
+		n.kill()
+		n.wipe()
+	}
+
+	copied := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: removed}
+	copied.listOnly()
+	removed[0].restore(t, last.backup(t, "").file)
+	for _, n := range removed {
+		n.start()
+		copied.waitReady()
+	}
+	removed[0].waitForMembers(t, removed[0].id, removed[1].id)
+	for range 6 { // as many polls of oldClusterGuard
+		time.Sleep(500 * time.Millisecond)
+		last.put(t, "app", "k", "v")
+	}
+	if strings.Contains(last.logOutput(), "rejecting writes") {
+		t.Error("the last voter took the copy for its previous cluster")
+	}
+	copied.stop()
+}
+
 // TestNodeFromBeforeGrowth starts a node empty, with a file from when it was the only server. It forms
 // a cluster of its own, which must not accept writes.
 func TestNodeFromBeforeGrowth(t *testing.T) {
