@@ -104,7 +104,7 @@ func TestProxyOffersHTTP2(t *testing.T) {
 // the CA.
 func TestLinkSurvivesRenewal(t *testing.T) {
 	t.Parallel()
-	n, ns := sharedNode(t), "proxy-renewal"
+	n, ns := startCluster(t, 1).nodes[0], "proxy-renewal"
 	n.put(t, ns, "A", "1")
 	p := startTLSProxy(t, newNodeProxy(t, n))
 	intermediate := p.renew()
@@ -168,7 +168,7 @@ func TestProxyHidesEveryNode(t *testing.T) {
 // has no TLS.
 func TestPlainNodesBehindTLS(t *testing.T) {
 	t.Parallel()
-	n, ns := sharedNode(t), "proxy-plain"
+	n, ns := startCluster(t, 1).nodes[0], "proxy-plain"
 	n.put(t, ns, "A", "1")
 	p := startTLSProxy(t, newNodeProxy(t, n))
 	admin := newShellWith(t, "CONFMAN_CA="+p.rootFile)
@@ -261,7 +261,7 @@ func TestRedirectAdvice(t *testing.T) {
 // proxy's sign-in.
 func TestAuthenticatingProxy(t *testing.T) {
 	t.Parallel()
-	n, ns := sharedNode(t), "proxy-sign-in"
+	n, ns := startCluster(t, 1).nodes[0], "proxy-sign-in"
 	proxy := newNodeProxy(t, n)
 	p := startTLSProxy(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasPrefix(r.URL.Path, "/api/") {
