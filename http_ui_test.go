@@ -842,10 +842,12 @@ func TestConsoleWatches(t *testing.T) {
 		p.click("Save")
 		p.waitSaved()
 	}
-	// restore waits for a message about each failed change, and takes the first offer.
-	restore := func(failed int, offer string) {
+	// restore waits for a message about each failed change, and takes the first offer. A message that
+	// appeared only after the restore would stay.
+	restore := func(failed, offers int, offer string) {
 		t.Helper()
-		p.waitFor(fmt.Sprintf(`$('outcomes').querySelectorAll('.row button').length === %d`, failed))
+		p.waitFor(fmt.Sprintf(`$('outcomes').children.length === %d`, failed))
+		p.waitFor(fmt.Sprintf(`$('outcomes').querySelectorAll('.row button').length === %d`, offers))
 		p.click(offer)
 		p.confirm()
 		report(stateRunning, latest())
@@ -853,12 +855,19 @@ func TestConsoleWatches(t *testing.T) {
 		p.pollUntil(`!$('failures') && !$('outcomes').innerText`)
 	}
 
+	// No good settings are known of instances that have never run. This comes first, because the watch on
+	// any earlier change would take that report for its own failure.
+	save("A", "bad")
+	report(stateFailed, 0)
+	restore(1, 1, "Undo failed revision")
+	checkValues(t, n, ns, map[string]string{"A": "good"})
+
 	// A second save does not end the watch on the first.
 	good := latest()
 	save("A", "bad")
 	save("B", "other")
 	report(stateFailed, good)
-	restore(2, "Restore the last good settings")
+	restore(2, 2, "Restore the last good settings")
 	checkValues(t, n, ns, map[string]string{"A": "good", "B": "other"})
 
 	// The offer does not restore a value that never passed.
@@ -866,13 +875,7 @@ func TestConsoleWatches(t *testing.T) {
 	save("A", "bad")
 	save("A", "worse")
 	report(stateFailed, good)
-	restore(1, "Restore the last good settings")
-	checkValues(t, n, ns, map[string]string{"A": "good"})
-
-	// No good settings are known of instances that have never run.
-	save("A", "bad")
-	report(stateFailed, 0)
-	restore(1, "Undo failed revision")
+	restore(2, 1, "Restore the last good settings")
 	checkValues(t, n, ns, map[string]string{"A": "good"})
 
 	// A -rolling instance that stopped before the change is not missed once its report expires.
