@@ -14,13 +14,14 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 )
 
 var errInterrupted = errors.New("interrupted before the rollout was complete")
 
 // catchInterrupt returns a context that, with -rollback, ends at the first SIGINT, SIGTERM or SIGHUP.
-// Another of the first two then ends the process as usual. Call it after any prompt, and before the
-// write.
+// After signalRepeatWindow, another of the first two ends the process as usual. Call it after any
+// prompt, and before the write.
 func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.CancelFunc) {
 	if !c.rollback {
 		return ctx, func() {}
@@ -38,11 +39,17 @@ func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.Canc
 	caught, stopCatching := signal.NotifyContext(ctx, signals...)
 	ctx, cancel := context.WithCancel(ctx)
 	stopWaiting := context.AfterFunc(caught, func() {
-		stopCatching()
+		time.AfterFunc(signalRepeatWindow, stopCatching)
 		warnf("interrupted; rolling back any change, which another signal would prevent")
 		cancel()
 	})
-	return ctx, func() { stopWaiting(); stopCatching(); signal.Stop(discarded); cancel() }
+	return ctx, func() {
+		if stopWaiting() { // otherwise a repeat could still end the process before it prints the outcome
+			stopCatching()
+		}
+		signal.Stop(discarded)
+		cancel()
+	}
 }
 
 // checkReversible refuses, with -rollback, a change that encrypts a variable which holds plaintext.

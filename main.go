@@ -75,7 +75,9 @@ func main() {
 	hup := make(chan os.Signal, 1) // register early, because by default SIGHUP kills the process
 	signal.Notify(hup, syscall.SIGHUP)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
+	context.AfterFunc(ctx, func() {
+		time.AfterFunc(signalRepeatWindow, stop) // a later signal kills the process immediately
+	})
 	err := run(ctx, hup, os.Args[1:], os.Stdout)
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		exit(err)

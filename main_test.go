@@ -22,7 +22,16 @@ import (
 	"time"
 )
 
-// TestShutdownDrainsWrites checks that SIGTERM lets writes in flight finish and rejects new ones.
+// repeatSignal sends a signal again, as "timeout" and "npm run" do, unless the machine is so slow that
+// it could count as a second one.
+func repeatSignal(p *os.Process, sig syscall.Signal, firstSentAt time.Time) {
+	if time.Since(firstSentAt) < signalRepeatWindow/2 {
+		p.Signal(sig)
+	}
+}
+
+// TestShutdownDrainsWrites checks that SIGTERM, even if it arrives twice, lets writes in flight finish
+// and rejects new ones.
 func TestShutdownDrainsWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -32,6 +41,7 @@ func TestShutdownDrainsWrites(t *testing.T) {
 	if resp, err := inFlight.response(); err != nil || resp.status != http.StatusContinue {
 		t.Fatalf("PUT with Expect: got %v, %v, want 100 Continue", resp, err)
 	}
+	sentAt := time.Now()
 	n.signal(syscall.SIGTERM)
 	eventually(t, waitTimeout, func() error {
 		code, st, err := n.status()
@@ -40,6 +50,7 @@ func TestShutdownDrainsWrites(t *testing.T) {
 		}
 		return err
 	})
+	repeatSignal(n.cmd.Process, syscall.SIGTERM, sentAt)
 	for _, method := range []string{"PUT", "DELETE"} {
 		resp, err := do(method, n.url+keyPath("app", "new"), adminKey, `{"value":"late"}`)
 		if err != nil {

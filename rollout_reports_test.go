@@ -431,13 +431,13 @@ func TestIgnoreDeadNodes(t *testing.T) {
 	}
 }
 
-// TestWaitInterrupted checks that the first signal rolls a change back, and that a second one ends
-// the command while the rollback hangs.
+// TestWaitInterrupted checks that the first signal rolls a change back, even if it arrives twice, and
+// that a later one ends the command while the rollback hangs.
 func TestWaitInterrupted(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
-	for name, signals := range map[string][]syscall.Signal{
-		"int": {syscall.SIGINT}, "term": {syscall.SIGTERM}, "hup": {syscall.SIGHUP}, "twice": {syscall.SIGINT, syscall.SIGTERM},
+	for name, sig := range map[string]syscall.Signal{
+		"int": syscall.SIGINT, "term": syscall.SIGTERM, "hup": syscall.SIGHUP, "insistent": syscall.SIGTERM,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -446,12 +446,13 @@ func TestWaitInterrupted(t *testing.T) {
 			newRawConn(t, n).send("GET", keyPath(ns, "awaited")+"?wait=5m", "",
 				"Confman-Running", `{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
 			n.waitForState(t, ns, stateRunning)
-			reached := make(chan bool, 1000)
+			reached, proceed := make(chan bool, 1000), make(chan bool)
+			respond := sync.OnceFunc(func() { close(proceed) })
+			defer respond()
 			url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Query().Has("undo") && len(signals) == 2 {
+				if r.URL.Query().Has("undo") {
 					reached <- true
-					<-t.Context().Done()
-					return
+					<-proceed
 				}
 				proxy.ServeHTTP(w, r)
 			})
@@ -464,16 +465,23 @@ func TestWaitInterrupted(t *testing.T) {
 			}
 			defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill(); reached <- false }).Stop()
 			stdout.Read(make([]byte, 1)) // the change has been made
-			cmd.Process.Signal(signals[0])
+			sentAt := time.Now()
+			cmd.Process.Signal(sig)
+			<-reached
 
-			if len(signals) == 2 {
-				<-reached
-				cmd.Process.Signal(signals[1])
+			if name == "insistent" {
+				go func() {
+					for cmd.Process.Signal(sig) == nil {
+						time.Sleep(100 * time.Millisecond)
+					}
+				}()
 				if err := cmd.Wait(); !strings.Contains(fmt.Sprint(err), "terminated") {
 					t.Errorf("got %v, want an exit by SIGTERM", err)
 				}
 				return
 			}
+			repeatSignal(cmd.Process, sig, sentAt)
+			respond()
 			cmd.Wait()
 			if cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" {
 				t.Errorf("got %v, want status 1 and LEVEL restored", cmd.ProcessState)

@@ -182,3 +182,7 @@ func sendUntilDone[T any](ctx context.Context, c chan<- T, value T) {
 	case <-ctx.Done():
 	}
 }
+
+// signalRepeatWindow is how long after a signal another one counts as the same. Under "timeout" or
+// "npm run", one cancellation arrives twice: from the parent, and through the process group.
+const signalRepeatWindow = time.Second
