@@ -307,7 +307,7 @@ func simulateChurn(sim *simulation) {
 				!slices.ContainsFunc(instances[:stable], lacksIt)
 		}
 		s.advance(churnBound, isDone)
-		if !isDone() && (s.mayBeLostTwice() || s.isHeldUp()) {
+		if !isDone() && (s.mayBeLostTwice() || s.isPausedByStops(value) || s.isHeldUp()) {
 			break
 		}
 		s.want(isDone(), good+" everywhere, while one "+strings.Join(chosen, ", one "))
@@ -320,6 +320,22 @@ func simulateChurn(sim *simulation) {
 		s.advance(churnBound, isFinal)
 		s.want(isFinal(), "an outcome for -wait, while one "+strings.Join(chosen, ", one "))
 	}
+}
+
+// isPausedByStops reports whether the rollout of a value is paused because instances keep being stopped
+// during their turn, and whether every turn has really ended that way, before its verdict.
+func (s simScript) isPausedByStops(value string) bool {
+	if s.leader == nil || s.leader.status.state != rolloutPaused || s.leader.Stops <= stopsPerLoss {
+		return false
+	}
+	for _, in := range s.instances {
+		hadVerdict := in.values["A"] != value || in.verdict != healthTrying
+		hasCrashed := in.hasEnded && in.next.Exit != exitStopped
+		if in.gotInTurn[value] && (hadVerdict || hasCrashed) {
+			return false
+		}
+	}
+	return true
 }
 
 // isHeldUp reports whether the rollout gets paused with the name of an instance that may hold it up.
