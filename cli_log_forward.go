@@ -47,7 +47,7 @@ type logPosition struct {
 // newForwarder opens and locks a state file, waiting while another process holds it.
 func newForwarder(name string, command []string) (*forwarder, error) {
 	if _, err := exec.LookPath(command[0]); err != nil {
-		return nil, reportStartError(command[0], err)
+		return nil, reportStartError(command[0], command[0], err)
 	}
 	file, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

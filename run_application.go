@@ -20,7 +20,7 @@ const (
 	phaseRunning     phase = iota
 	phaseRestarting        // the child was sent its stop signal, and will be restarted with the current settings
 	phaseUpdating          // likewise, but with the settings that are the latest once it has exited
-	phaseInterrupted       // Ctrl-C was pressed, which the child may survive
+	phaseInterrupted       // the child got Ctrl-C or SIGQUIT, which it may survive
 	phaseStopping          // the supervisor was asked to exit
 )
 
@@ -42,6 +42,7 @@ type application struct {
 	phase          phase
 	forwarded      []syscall.Signal // since the child received its settings, except terminalSignals
 	forwardedAt    time.Time        // the last of those
+	isAskedToExit  bool             // by a restart, and not since
 	stoppedWith    syscall.Signal   // what the supervisor was stopped with, if the child got stopSignal
 	killTimer      <-chan time.Time // receives when it is time to call kill
 	interruptTimer <-chan time.Time // in phaseInterrupted, receives when it is time to call resume
@@ -58,6 +59,7 @@ func (a *application) isSidecar() bool { return len(a.command) == 0 }
 func (a *application) start(env map[string]string, signals signalInbox) error {
 	a.phase = phaseRunning
 	a.forwarded, a.stoppedWith = nil, 0
+	a.isAskedToExit = false
 	a.killTimer, a.interruptTimer = nil, nil
 	cmd := newCommand(a.command, env)
 	a.systemd.prepare(cmd)
@@ -67,7 +69,7 @@ func (a *application) start(env map[string]string, signals signalInbox) error {
 	child, err := startChild(cmd, a.stopSignal)
 	signals.catchAll()
 	if err != nil {
-		return reportStartError(a.command[0], err)
+		return reportStartError(a.command[0], cmd.Path, err)
 	}
 	a.child = child
 	return nil
@@ -99,6 +101,7 @@ func (a *application) reload(sig syscall.Signal) {
 func (a *application) beginRestart(p phase) {
 	a.systemd.beginRestart()
 	a.phase, a.killTimer = p, time.After(a.killTimeout)
+	a.isAskedToExit = true
 	a.child.signal(a.stopSignal)
 }
 
@@ -128,20 +131,13 @@ func (a *application) forward(sig syscall.Signal) {
 	mayBeFromKeyboard := isInterrupt && a.child.sharesGroup
 	switch {
 	case mayBeFromKeyboard && inForeground(): // the terminal has signalled the child too
-		if a.phase != phaseStopping {
-			a.phase = phaseInterrupted
-			a.interruptTimer = time.After(a.killTimeout)
-		}
+		a.interrupt()
 	case sig == a.stopSignal && isResize(sig): // it would stop the child
-	case sig == syscall.SIGTERM, sig == a.stopSignal: // the sender decides how long the child may take
-		if a.phase != phaseStopping && a.stopSignal != syscall.SIGTERM {
-			time.AfterFunc(a.killTimeout, a.noteSlowStop)
-		}
-		a.phase = phaseStopping
-		a.stoppedWith = sig
-		a.interruptTimer, a.killTimer = nil, nil
-		a.systemd.beginStop()
-		a.child.signal(a.stopSignal)
+	case sig == syscall.SIGTERM, sig == a.stopSignal:
+		a.stop(sig)
+	case sig == syscall.SIGQUIT && !a.phase.isRestarting(): // it stops php-fpm, but a JVM only prints its threads
+		a.interrupt()
+		a.child.signal(sig)
 	case isInterrupt: // a request to stop, however long that takes
 		a.phase = phaseStopping
 		a.interruptTimer = nil
@@ -149,6 +145,30 @@ func (a *application) forward(sig syscall.Signal) {
 	default:
 		a.child.signal(sig)
 	}
+}
+
+// interrupt holds changes back until the child has exited, or has outlived a signal by -kill.
+func (a *application) interrupt() {
+	if a.phase != phaseStopping {
+		a.phase = phaseInterrupted
+		a.interruptTimer = time.After(a.killTimeout)
+	}
+}
+
+// stop asks the child to exit for good, because the supervisor has received sig. Its sender decides
+// how long the child may take.
+func (a *application) stop(sig syscall.Signal) {
+	if a.phase != phaseStopping && a.stopSignal != syscall.SIGTERM {
+		time.AfterFunc(a.killTimeout, a.noteSlowStop)
+	}
+	a.phase = phaseStopping
+	a.stoppedWith = sig
+	a.interruptTimer, a.killTimer = nil, nil
+	a.systemd.beginStop()
+	if !a.isAskedToExit { // a worker such as RQ takes a second signal as an order to kill its task
+		a.child.signal(a.stopSignal)
+	}
+	a.isAskedToExit = false
 }
 
 // noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.
@@ -159,7 +179,7 @@ func (a *application) noteSlowStop() {
 // isResize reports whether a signal may only mean that the terminal has changed its size.
 func isResize(sig syscall.Signal) bool { return slices.Contains(terminalSignals, sig) && hasTerminal() }
 
-// resume concludes that the child has survived Ctrl-C.
+// resume concludes that the child has survived the signal of an interrupt.
 func (a *application) resume() { a.phase, a.interruptTimer = phaseRunning, nil }
 
 // followSuspension suspends the supervisor if Ctrl-Z has suspended the child.

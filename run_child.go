@@ -4,6 +4,8 @@
 package main
 
 import (
+	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -25,6 +27,7 @@ type child struct {
 	sharesGroup bool          // it is in the supervisor's process group
 	suSessions  []int         // on Linux, those that su or runuser has started for it; see descendants
 	jobObject   jobObject     // on Windows, holds it and its descendants
+	lifeline    lifeline      // on Linux, ties its process group to the supervisor
 }
 
 // newCommand returns a command that inherits the standard streams and the environment, plus env.
@@ -116,6 +119,9 @@ func startChild(cmd *exec.Cmd, stopSignal syscall.Signal) (*child, error) {
 	if err := c.start(); err != nil {
 		return nil, err
 	}
+	if !c.sharesGroup {
+		c.lifeline = newLifeline(c.pid())
+	}
 	go func() {
 		cmd.Wait()
 		c.exitedAt = time.Now()
@@ -142,10 +148,12 @@ func (c *child) exitError() error {
 }
 
 // reportStartError prints why a command could not be started, and returns the status that a shell
-// would exit with.
-func reportStartError(name string, err error) exitStatus {
+// would exit with. path is the file that its name resolves to.
+func reportStartError(name, path string, err error) exitStatus {
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
+	case errors.Is(err, fs.ErrNotExist) && isCRLFScript(path):
+		warnf("cannot start %s: its lines end in CRLF, as on Windows; save it with LF line endings", name)
+	case errors.Is(err, fs.ErrNotExist) && fileExists(path):
 		warnf("cannot start %s: its interpreter or a shared library is missing", name)
 	case errors.Is(err, exec.ErrNotFound) && strings.Contains(name, " "):
 		warnf("command not found: %[1]s; to run a shell command line, use sh -c %[1]s", shellQuote(name))
@@ -164,6 +172,17 @@ func reportStartError(name string, err error) exitStatus {
 		return 127
 	}
 	return 126
+}
+
+// isCRLFScript reports whether the kernel takes a carriage return for part of an interpreter's name.
+func isCRLFScript(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	line, _ := bufio.NewReader(f).ReadSlice('\n')
+	return bytes.HasPrefix(line, []byte("#!")) && bytes.HasSuffix(line, []byte("\r\n"))
 }
 
 // exitStatus is an error that makes the process exit with that status and print nothing.

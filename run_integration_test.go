@@ -364,16 +364,9 @@ func TestRunTerminal(t *testing.T) {
 	n, ns := c.nodes[0], "run-terminal"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
-	ptmx, tty := openTerminal(t)
-	defer ptmx.Close()
-	go io.Copy(io.Discard, ptmx)
-	svc := s.prepareService("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
-	svc.cmd.Stdin = tty
-	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	svc.start()
-	tty.Close()
+	svc, keyboard := s.startOnTerminal("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
 	svc.waitForNote("1")
-	ptmx.WriteString("\x03")
+	keyboard.WriteString("\x03")
 	svc.waitForNote("key")
 	svc.cmd.Process.Signal(syscall.SIGUSR1)
 	svc.waitForNote("reloaded")

@@ -33,6 +33,37 @@ func setProcAttr(cmd *exec.Cmd, newGroup bool) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: newGroup, Pdeathsig: syscall.SIGKILL}
 }
 
+// A lifeline kills a process group when this process dies, even by SIGKILL. Pdeathsig reaches only the
+// child, which may be a wrapper such as npm.
+//
+// It holds both ends of a pipe. When one is closed, the kernel signals the owner of the other. The order
+// in which they close varies, so the group owns both.
+type lifeline []int
+
+// newLifeline returns an empty lifeline if the system has no pipe to spare.
+func newLifeline(group int) lifeline {
+	ends := make([]int, 2)
+	if err := unix.Pipe2(ends, unix.O_CLOEXEC); err != nil {
+		return nil
+	}
+	for _, fd := range ends {
+		unix.FcntlInt(uintptr(fd), unix.F_SETOWN, -group)
+		unix.FcntlInt(uintptr(fd), unix.F_SETSIG, int(unix.SIGKILL))
+		unix.FcntlInt(uintptr(fd), unix.F_SETFL, unix.O_ASYNC)
+	}
+	return ends
+}
+
+// release closes the lifeline, and spares what is left of the group.
+func (l lifeline) release() {
+	for _, fd := range l {
+		unix.FcntlInt(uintptr(fd), unix.F_SETFL, 0)
+	}
+	for _, fd := range l {
+		unix.Close(fd)
+	}
+}
+
 // becomeSubreaper makes this process adopt its orphaned descendants, as PID 1 does. The channel
 // receives a signal when a child exits or stops.
 func becomeSubreaper() chan os.Signal {

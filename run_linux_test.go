@@ -4,6 +4,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -195,6 +196,81 @@ func TestLeftoversAfterKill(t *testing.T) {
 	if strings.Count(log, fmt.Sprintf("PID %d", survivor)) != 1 || syscall.Kill(survivor, 0) != nil {
 		t.Errorf("got the log %q, want PID %d alive and named once", log, survivor)
 	}
+}
+
+// TestGroupDiesWithRun kills the supervisor's process group, as a test runner does. A server behind
+// a wrapper must not survive that, but a daemon in its own session must.
+func TestGroupDiesWithRun(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const wrapper = `setsid sh -c 'echo $$ >daemon$LEVEL; exec sleep 600' & until [ -s daemon$LEVEL ]; do sleep 0.1; done
+		sh -c 'echo $$ >server; echo "$LEVEL" >>notes; exec sleep 600'; :`
+	for name, test := range map[string]struct {
+		stopSignal string
+		onTerminal bool
+	}{
+		"detached": {"TERM", false}, "terminal": {"TERM", true}, "own-group": {"QUIT", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "killed-" + name
+			n.put(t, ns, "LEVEL", "1")
+			s := newShell(t, adminKey, n)
+			args := []string{"-stop-signal", test.stopSignal, "-healthy", "0s", "-kill", "1s", ns, "--", "sh", "-c", "trap '' HUP; " + wrapper}
+			var svc *service
+			if test.onTerminal {
+				svc, _ = s.startOnTerminal(args...)
+			} else {
+				svc = s.startDetached(args...)
+			}
+			find := func(file string) int {
+				pid, _ := strconv.Atoi(strings.TrimSpace(text(t, filepath.Join(svc.cmd.Dir, file))))
+				process, _ := os.FindProcess(pid)
+				t.Cleanup(func() { process.Kill() })
+				return pid
+			}
+			isAlive := func(pid int) bool {
+				p, err := readProcess(pid)
+				return err == nil && !p.zombie
+			}
+			svc.waitForNote("1")
+			n.put(t, ns, "LEVEL", "2")
+			svc.waitForNote("2")
+			server := find("server")
+			daemons := []int{find("daemon1"), find("daemon2")}
+
+			syscall.Kill(-svc.cmd.Process.Pid, syscall.SIGKILL)
+			svc.waitForExit(-1)
+			eventually(t, waitTimeout, func() error {
+				if isAlive(server) {
+					return errors.New("the server has survived")
+				}
+				return nil
+			})
+			if !isAlive(daemons[0]) || !isAlive(daemons[1]) {
+				t.Error("a daemon has been killed")
+			}
+		})
+	}
+}
+
+// TestKilledRunSparesScript checks that SIGKILL for the supervisor does not reach the script that shares
+// its terminal and process group.
+func TestKilledRunSparesScript(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "killed-script"
+	n.put(t, ns, "LEVEL", "1")
+	keyboard, tty := openTerminal(t)
+	defer keyboard.Close()
+	defer tty.Close()
+	svc := newShell(t, adminKey, n).prepareService("-healthy", "0s", ns, "--", "sh", "-c", noteScript)
+	const script = `"$@" & until [ -s notes ]; do sleep 0.1; done; kill -KILL $!; wait $!; exit 5`
+	svc.cmd.Args = slices.Concat([]string{"sh", "-c", script, "sh", svc.cmd.Path}, svc.cmd.Args[1:])
+	svc.cmd.Path = "/bin/sh"
+	svc.cmd.Stdin = tty
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	svc.start()
+	svc.waitForExit(5)
 }
 
 // TestSessionOfSu checks that a worker in the session that su or runuser has started is stopped

@@ -13,6 +13,12 @@ import (
 // These limits suit both Windows, which limits each variable, and macOS, which limits the total.
 const maxVariableSize, maxEnvSize = 32<<10 - 2, 1<<20 - 64<<10
 
+type lifeline struct{}
+
+func newLifeline(int) lifeline { return lifeline{} }
+
+func (lifeline) release() {}
+
 // becomeSubreaper does nothing, so orphans are adopted by PID 1.
 func becomeSubreaper() chan os.Signal { return nil }
 

@@ -119,9 +119,9 @@ func (p *splayPacer) endProbation(tryAgain bool) {
 
 func (p *splayPacer) pending() (programReport, bool) {
 	switch {
-	case p.missedChange:
+	case p.missedChange && p.app.phase == phaseStopping:
 		return programReport{State: stateNextStart}, true
-	case p.app.phase == phaseUpdating:
+	case p.missedChange, p.app.phase == phaseUpdating: // an interrupted one may resume, so -wait must wait for it
 		return programReport{State: stateStarting}, true
 	case p.timer.expired != nil:
 		return programReport{State: stateWaiting, Until: reportTime(p.timer.estimate)}, true

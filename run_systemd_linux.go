@@ -351,5 +351,5 @@ func init() {
 		}
 	}
 	err := execCommand(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]}, ignoredSignals())
-	os.Exit(int(reportStartError(os.Args[1], err)))
+	os.Exit(int(reportStartError(os.Args[1], os.Args[1], err)))
 }

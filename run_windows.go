@@ -87,7 +87,7 @@ func init() {
 	signal.Notify(make(chan os.Signal, 1), forwardedSignals...)
 	cmd := &exec.Cmd{Path: os.Args[1], Args: os.Args[2:], Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	if err := cmd.Start(); err != nil {
-		os.Exit(int(reportStartError(os.Args[1], err)))
+		os.Exit(int(reportStartError(os.Args[1], os.Args[1], err)))
 	}
 	cmd.Wait()
 	os.Exit(cmd.ProcessState.ExitCode())
