@@ -10,12 +10,14 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -32,7 +34,14 @@ type recipe struct {
 	setting func(value string) string // the argument of "confman set"; the default is GREETING=value
 	refused string                    // with setting, the value that the application refuses
 	onTrial func(newHost *recipeHost) // runs while an instance has a refused value
+	check   func(h *recipeHost)       // runs after the good change
+	drain   time.Duration             // how long a request outlasts the good change, if over minDrain
 }
+
+const (
+	minDrain  = 2 * time.Second
+	longDrain = 12 * time.Second // more than the default of -kill
+)
 
 // manualCommand returns the shell command that a pattern captures in a page. That may be written as a
 // list of arguments, in JSON or YAML.
@@ -63,13 +72,13 @@ type recipeHost struct {
 	t          *testing.T
 	addr       string
 	entrypoint string // precedes each command
-	greeting   func() (string, error)
+	request    func(path string) (string, error)
 }
 
 func newRecipeHost(t *testing.T, key string, n *node) *recipeHost {
 	port := fmt.Sprint(freePort(t))
 	h := &recipeHost{shell: newShell(t, key, n), t: t, addr: "127.0.0.1:" + port}
-	h.greeting = func() (string, error) { return httpBody("http://" + h.addr) }
+	h.request = func(path string) (string, error) { return httpBody("http://" + h.addr + path) }
 	h.env = append(h.env, "PORT="+port, "PATH="+h.dir+":"+h.binDir()+":"+os.Getenv("PATH"),
 		"UWSGI_PLUGINS=python3", "npm_config_update_notifier=false")
 	if err := os.CopyFS(h.dir, os.DirFS("testdata/recipes")); err != nil {
@@ -103,6 +112,27 @@ func (h *recipeHost) start(command string) *service {
 	return svc
 }
 
+// script returns a command that runs shell commands on the host, and stops at the first that fails.
+func (h *recipeHost) script(commands string) *exec.Cmd {
+	cmd := h.command()
+	cmd.Path = "/bin/sh"
+	cmd.Args = []string{"sh", "-ec", commands}
+	return cmd
+}
+
+// mustRunScript runs a script, and returns its standard output.
+func (h *recipeHost) mustRunScript(commands string) string {
+	h.t.Helper()
+	var stderr strings.Builder
+	cmd := h.script(commands)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		h.t.Fatalf("%s: %v\n%s", commands, err, &stderr)
+	}
+	return string(out)
+}
+
 // install adds a shell script to the host's PATH.
 func (h *recipeHost) install(name, script string) {
 	h.writeText(name, "#!/bin/sh\n"+script)
@@ -119,10 +149,31 @@ func (h *recipeHost) read(name string) string {
 func (h *recipeHost) hasSeen(value string) bool { return strings.Contains(h.read("seen"), value+"\n") }
 
 func (h *recipeHost) checkGreeting(want string) error {
-	if got, err := h.greeting(); got != want {
+	if got, err := h.request("/"); got != want {
 		return fmt.Errorf("%s serves %q (%v), want %q", h.addr, got, err, want)
 	}
 	return nil
+}
+
+// holdRequest begins a request, and keeps it in flight until the instance has been taking a change of ns
+// for the drain time. The channel receives its response.
+func (h *recipeHost) holdRequest(instance *service, ns string, drain time.Duration) <-chan string {
+	response := make(chan string, 1)
+	go func() { response <- fmt.Sprint(h.request("/slow" + h.dir)) }()
+	ctx := h.t.Context()
+	logged := len(instance.errorOutput())
+	var holder sync.WaitGroup
+	h.t.Cleanup(holder.Wait)
+	holder.Go(func() {
+		pollUntil(ctx, func() bool { return strings.Contains(instance.errorOutput()[logged:], ns+"@") })
+		sleepContext(ctx, drain)
+		os.WriteFile(filepath.Join(h.dir, "finish"), nil, 0o600)
+	})
+	eventually(h.t, waitTimeout, func() error {
+		_, err := os.Stat(filepath.Join(h.dir, "begun"))
+		return err
+	})
+	return response
 }
 
 func (h *recipeHost) prepareShop() { h.install("shop", "exec node server.js") }
@@ -136,7 +187,39 @@ func (h *recipeHost) prepareContainer() {
 func (h *recipeHost) preparePHP() {
 	h.install("php-fpm", "exec "+requireTool(h.t, "php-fpm")+` -n -R -y fpm.conf "$@"`)
 	h.writeText("fpm.conf", fpmConfig(h.dir, h.addr))
-	h.greeting = func() (string, error) { return fastCGIBody(h.addr, filepath.Join(h.dir, "index.php"), "/") }
+	h.request = func(path string) (string, error) { return fastCGIBody(h.addr, filepath.Join(h.dir, "index.php"), path) }
+}
+
+// prepareWorker gives the host a queue of its own. A request is a task in it.
+func (h *recipeHost) prepareWorker() {
+	h.start(`redis-server --bind localhost --port "$PORT" --save ""`)
+	h.writeText("worker.sh", "exec /usr/bin/python3 worker.py") // where Debian installs RQ
+	h.request = func(path string) (string, error) {
+		out, err := h.script("exec timeout 5m /usr/bin/python3 worker.py " + shellQuote(path)).Output()
+		return string(out), err
+	}
+}
+
+// prepareASPNET installs a published application, moves its settings into Confman as the manual says,
+// and then deletes some of them.
+func (h *recipeHost) prepareASPNET(published string) {
+	const page = "docs/reference/run.md"
+	runOrFail(h.t, "cp", "-r", published+"/.", h.dir)
+	h.writeText("appsettings.json", `{"Kept": "yes", "Deleted": "yes", "Origins": ["shop", "localhost"]}`)
+	h.writeText("appsettings.Production.json", `{"Overlaid": "yes"}`)
+	h.mustRunScript("export HOME=$PWD/home CONFMAN_KEY=" + adminKey + "\n" +
+		manualCommand(h.t, page, `(?s)^(confman import billing .*?)^(?:export|confman run) `) +
+		`confman rm billing Deleted; echo '{"Origins": ["shop"]}' | confman import billing - -format json`)
+	h.env = append(h.env, "ASPNETCORE_URLS=http://"+h.addr)
+	h.env = append(h.env, found(text(h.t, page), `(?m)^export (DOTNET_.*)`)...)
+}
+
+func (h *recipeHost) checkASPNETSettings() {
+	for key, want := range map[string]string{"Kept": "yes", "Overlaid": "yes", "Origins:0": "shop", "Deleted": "", "Origins:1": ""} {
+		if got, err := h.request("/setting/" + key); got != want || err != nil {
+			h.t.Errorf("%s is %q (%v), want %q", key, got, err, want)
+		}
+	}
 }
 
 func (h *recipeHost) runInitContainer() {
@@ -167,6 +250,10 @@ func (h *recipeHost) prepareNginx() {
 // nginxSetting returns a recipe.setting for a proxy whose backend returns the value.
 func nginxSetting(t *testing.T) func(value string) string {
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if dir, isSlow := strings.CutPrefix(r.URL.Path, "/slow"); isSlow {
+			os.WriteFile(filepath.Join(dir, "begun"), nil, 0o600)
+			pollUntil(r.Context(), func() bool { return fileExists(filepath.Join(dir, "finish")) })
+		}
 		fmt.Fprint(w, r.Header.Get("Greeting"))
 	}))
 	t.Cleanup(backend.Close)
@@ -185,17 +272,17 @@ func nginxSetting(t *testing.T) func(value string) string {
 		return fmt.Sprintf(`nginx.conf=# %s
 			pid nginx.pid; error_log stderr; events {}
 			http {
-				access_log off; client_body_temp_path b; proxy_temp_path p;
+				access_log off; proxy_read_timeout 10m; client_body_temp_path b; proxy_temp_path p;
 				fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
 				server { include listen.conf; %s location / { proxy_pass %s; proxy_set_header Greeting %[1]s; } }
 			}`, value, extra, upstream)
 	}
 }
 
-// TestRecipes gives two instances of each recipe a good value, and then one that the application
-// refuses. It is not parallel, because the recipes allow a server only ten seconds to start.
+// TestRecipes gives two instances of each recipe a good value during a request, and then one that the
+// application refuses. It is not parallel, because the recipes allow a server only ten seconds to start.
 func TestRecipes(t *testing.T) {
-	for _, tool := range []string{"cgi-fcgi", "curl", "gunicorn", "node", "npm", "puma", "uwsgi"} {
+	for _, tool := range []string{"cgi-fcgi", "curl", "gunicorn", "node", "npm", "puma", "redis-server", "uwsgi"} {
 		requireTool(t, tool)
 	}
 	billing := buildASPNET(t, "testdata/recipes/Billing.cs", "billing")
@@ -222,11 +309,13 @@ func TestRecipes(t *testing.T) {
 			prepare: func(h *recipeHost) { h.install("shop", "exec node file-server.js shop.json") },
 		},
 		{
-			name: "ASP.NET", page: reference, pattern: running("dotnet"), layers: "common,billing",
-			prepare: func(h *recipeHost) {
-				h.env = append(h.env, "ASPNETCORE_URLS=http://"+h.addr)
-				runOrFail(h.t, "cp", "-r", filepath.Dir(billing)+"/.", h.dir)
-			},
+			name: "ASP.NET", page: reference, pattern: running("dotnet"), layers: "common,billing,billing-production",
+			prepare: func(h *recipeHost) { h.prepareASPNET(filepath.Dir(billing)) },
+			check:   (*recipeHost).checkASPNETSettings, drain: longDrain,
+		},
+		{
+			name: "worker", page: "docs/rollouts.md", pattern: `(confman run .* -- sh worker\.sh)`, layers: "shop-production",
+			prepare: (*recipeHost).prepareWorker, drain: longDrain,
 		},
 	}
 	for _, refused := range []string{"wrong-upstream", "busy-port", "typo"} {
@@ -240,6 +329,7 @@ func TestRecipes(t *testing.T) {
 	for _, r := range recipes {
 		all.Go(func() { t.Run(r.name, r.test) })
 	}
+	all.Go(func() { t.Run("rotation", testRotationRecipe) })
 	all.Wait()
 }
 
@@ -254,16 +344,21 @@ func (r recipe) test(t *testing.T) {
 	admin := newShell(t, adminKey, n)
 	layers := strings.Split(r.layers, ",")
 	ns := layers[len(layers)-1]
-	n.put(t, layers[0], "tls.key", "unused") // creates the layer; nginx needs this key
+	for _, layer := range layers {
+		n.put(t, layer, "tls.key", "unused") // creates the layer; nginx needs this key
+	}
 	admin.mustRun("set", ns, r.setting("one"))
 	key := strings.TrimSpace(admin.wantExit(0, "", "key add shop -role app -namespaces "+r.layers))
 
 	hosts := []*recipeHost{newRecipeHost(t, key, n), newRecipeHost(t, key, n)}
-	for _, h := range hosts {
-		if r.prepare != nil {
+	if r.prepare != nil {
+		for _, h := range hosts {
 			r.prepare(h)
 		}
-		h.start(command)
+	}
+	var instances []*service
+	for _, h := range hosts {
+		instances = append(instances, h.start(command))
 		eventually(t, waitTimeout, func() error { return h.checkGreeting("one") })
 	}
 	settle := func() {
@@ -284,8 +379,20 @@ func (r recipe) test(t *testing.T) {
 		}
 	}
 	settle()
+	var responses []<-chan string
+	for i, h := range hosts {
+		responses = append(responses, h.holdRequest(instances[i], ns, max(r.drain, minDrain)))
+	}
 	admin.mustRun("set", ns, r.setting("two"), "-wait", "2m")
 	wantGoodValue()
+	for i, h := range hosts {
+		if got := <-responses[i]; got != fmt.Sprint("one", nil) {
+			t.Errorf("the request in flight on %s got %q, want the old value", h.addr, got)
+		}
+		if r.check != nil {
+			r.check(h)
+		}
+	}
 
 	write := admin.command("set", ns, r.setting(r.refused), "-wait", "2m")
 	var stderr strings.Builder
@@ -341,4 +448,25 @@ func TestRecipeContainerJob(t *testing.T) {
 	}
 	migrate("./migrate", "DB=\n")
 	migrate(manualCommand(t, "docs/run.md", `^docker compose run --rm shop (.*)`), "DB=old\n")
+}
+
+// TestRecipeCancelledWorkflow interrupts the shell of the workflow's step, and no other process, as
+// GitHub does. The change must be rolled back.
+func TestRecipeCancelledWorkflow(t *testing.T) {
+	t.Parallel()
+	n, ns := startCluster(t, 1).nodes[0], "shop-production"
+	n.put(t, ns, "LEVEL", "1")
+	instance := newShell(t, adminKey, n).startService("-healthy", "1h", ns, "--", "sh", "-c", noteScript)
+	n.waitForState(t, ns, stateStarting)
+
+	h := newRecipeHost(t, adminKey, n)
+	h.install("git", "echo 1234567 Raise the level")
+	h.writeText("step.sh", manualCommand(t, "docs/gitops.md", `run: (.* -rollback .*)`))
+	h.mustRunScript("mkdir settings; echo LEVEL=2 >settings/" + ns + ".env")
+	step := h.start("bash -e step.sh")
+	defer syscall.Kill(-step.cmd.Process.Pid, syscall.SIGKILL)
+	instance.waitForNote("2")
+	step.cmd.Process.Signal(syscall.SIGINT)
+	instance.waitForNote("1")
+	step.waitForExit(1)
 }

@@ -65,7 +65,7 @@ func fastCGIBody(addr, script, path string) (string, error) {
 
 func fpmConfig(dir, addr string) string {
 	return "[global]\nerror_log = " + dir + "/log\nprocess_control_timeout = 10m\n" +
-		"[www]\nlisten = " + addr + "\npm = static\npm.max_children = 1\nclear_env = no\n"
+		"[www]\nlisten = " + addr + "\npm = static\npm.max_children = 2\nclear_env = no\n"
 }
 
 // newRealServer returns one of the servers of TestRestartKeepsRequest, configured as the manual says.

@@ -3,7 +3,7 @@
 // Reads a JSON or YAML file, and exits on a bad value. After SIGHUP, it keeps the old value instead,
 // as Prometheus does.
 const fs = require('node:fs')
-const http = require('node:http')
+const serve = require('./serve.js')
 
 const [file, watch] = process.argv.slice(2)
 let greeting
@@ -24,4 +24,4 @@ process.on('SIGHUP', () => {
     console.error(error.message)
   }
 })
-http.createServer((request, response) => response.end(greeting)).listen(process.env.PORT, '127.0.0.1')
+serve(() => greeting)
