@@ -136,7 +136,8 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 }
 
 // walkDotnet calls visit for each setting as .NET's configuration names it: with a colon between
-// levels, and a number for each item of an array. That includes empty objects and arrays.
+// levels, and a number for each item of an array. That includes empty objects and arrays. A slash
+// separates the levels of a key, but is part of the name of a field.
 func walkDotnet(values map[string]typedValue, visit func(key, name string, n docNode) error) error {
 	var walk func(path []string, n docNode) error
 	walk = func(path []string, n docNode) error {
@@ -151,7 +152,9 @@ func walkDotnet(values map[string]typedValue, visit func(key, name string, n doc
 		if len(n.children) > 0 {
 			return nil
 		}
-		return visit(path[0], strings.ReplaceAll(strings.Join(path, ":"), "/", ":"), n)
+		key := path[0]
+		fields := strings.Join(path, ":")[len(key):]
+		return visit(key, slashesToColons(key)+fields, n)
 	}
 	reader := jsonReader{stored: true, room: maxDocumentNodes}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
@@ -165,6 +168,10 @@ func walkDotnet(values map[string]typedValue, visit func(key, name string, n doc
 	}
 	return nil
 }
+
+// slashesToColons takes each slash for a separator. Duplicates are found by this form of a name,
+// because the key a:b/c looks like an override of the field b/c of a, and would silently be none.
+func slashesToColons(name string) string { return strings.ReplaceAll(name, "/", ":") }
 
 // withColons writes __ in keys as a colon, because .NET takes __ for a separator only in variables.
 // A key stays as it is if it has a slash, as one from a nested file does, if that would leave an
@@ -190,7 +197,7 @@ func withColons(values map[string]typedValue) (written map[string]typedValue, du
 		if size > maxDocumentBytes {
 			return errDocumentTooLarge
 		}
-		name = strings.ToLower(colons(name))
+		name = strings.ToLower(colons(slashesToColons(name)))
 		if other, taken := keyByName[name]; taken && other != key {
 			isDuplicate[key], isDuplicate[other] = true, true
 		}

@@ -108,7 +108,6 @@ func TestDotnetOverrides(t *testing.T) {
 		if err := json.Unmarshal([]byte(line), &settings); err != nil {
 			t.Fatal(err)
 		}
-		maps.DeleteFunc(settings, func(name string, _ *string) bool { return name == "routes:/api" }) // a variable has __ there
 		return settings
 	}
 	s.writeText("base.json", base)
@@ -144,9 +143,8 @@ func TestDotnetOverrides(t *testing.T) {
 	}
 	variables := map[string]string{}
 	for _, line := range found(s.mustRun("run", "-once", "-env", "dotnet", "dotnet-base,dotnet-prod", "--", "env"), `(?m)^([^=\n]*[^_\n]__[^_=\n]+.*)$`) {
-		if name, value, _ := strings.Cut(line, "="); !strings.Contains(name, "___") {
-			variables[name] = value
-		}
+		name, value, _ := strings.Cut(line, "=")
+		variables[name] = value
 	}
 	if diff := cmp.Diff(want, read("empty.json", variables)); diff != "" {
 		t.Errorf("-env dotnet (-want +got):\n%s", diff)

@@ -400,7 +400,7 @@ func TestTooManyValues(t *testing.T) {
 	checkDocumentError(t, "a long tag prefix", err, "tag prefix")
 
 	wide := `a json {"` + strings.Repeat("n", 150_000) + `":[` + strings.Repeat("1,", 75_000) + "1]}"
-	if _, err := dotnetEnv(typedValues(wide)); err == nil || !strings.Contains(err.Error(), "exceeds the system limit") {
+	if _, _, err := (delivery{}).dotnetEnv(typedValues(wide)); err == nil || !strings.Contains(err.Error(), "exceeds the system limit") {
 		t.Errorf("variables with 11 GB of names: got %v", err)
 	}
 }

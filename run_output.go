@@ -22,6 +22,7 @@ type delivery struct {
 	files     []managedFile
 	dotnet    bool // name variables as .NET expects
 	filesOnly bool // nothing is passed as a variable
+	noSlashes bool // the name of a variable cannot have a slash, as in a Kubernetes object
 	expand    bool // replace ${NAME} in values; see run_expand.go
 }
 
@@ -161,7 +162,9 @@ func (ls layers) output() output {
 	if d.dotnet {
 		values := merge("", func(key string) bool { return !d.hasOwnFile(key) })
 		if o.err == nil {
-			o.env, o.err = dotnetEnv(values)
+			var splitKeys []string
+			o.env, splitKeys, o.err = d.dotnetEnv(values)
+			o.notes = append(o.notes, ls.splitNameNotes(splitKeys)...)
 		}
 	}
 	return o
@@ -237,19 +240,24 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 }
 
 // dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
-// levels.
-func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
-	env := map[string]string{}
+// levels. With noSlashes, it also returns the keys in which it has split the name of a field.
+func (d delivery) dotnetEnv(values map[string]typedValue) (env map[string]string, splitKeys []string, err error) {
+	env = map[string]string{}
 	keyByName := map[string]string{}
 	size := 0
-	return env, walkDotnet(values, func(key, name string, n docNode) error {
+	err = walkDotnet(values, func(key, name string, n docNode) error {
 		if n.isContainer() {
 			return nil
 		}
-		name = dotnetKey(name)
+		name = strings.ReplaceAll(name, ":", "__")
+		splitName := dotnetKey(name) // finds duplicates; see slashesToColons
+		if d.noSlashes && name != splitName {
+			name = splitName
+			splitKeys = append(splitKeys, key)
+		}
 		size += len(name) // each item repeats the names above it
 
-		other, taken := keyByName[name]
+		other, taken := keyByName[splitName]
 		aliasesUppercase := !envCaseSensitive && name != strings.ToUpper(name)
 		switch {
 		case size > maxEnvSize:
@@ -262,9 +270,19 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 			return fmt.Errorf("%s would override %s; rename it, or use -file", key, strings.ToUpper(name))
 		}
 		env[name] = n.value().text()
-		keyByName[name] = key
+		keyByName[splitName] = key
 		return nil
 	})
+	return env, slices.Compact(splitKeys), err
+}
+
+// splitNameNotes warns about the keys in which dotnetEnv has split the name of a field.
+func (ls layers) splitNameNotes(keys []string) []string {
+	if len(keys) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("Kubernetes refuses a / in the name of a variable, so .NET reads other names in %s; use -file instead of -env",
+		joinKeys(ls.publicNames(keys)))}
 }
 
 // render returns the contents of a file that holds all settings by key. It refuses one that .NET
@@ -286,7 +304,7 @@ func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
 		if n.isContainer() {
 			return nil
 		}
-		name = strings.ToLower(name)
+		name = strings.ToLower(slashesToColons(name))
 		if other, taken := keyByName[name]; taken {
 			return fmt.Errorf("%s hold the same setting, which .NET rejects; delete one of them", describePair(other, key))
 		}

@@ -1514,6 +1514,21 @@ func TestSyncLogOmitsSecretFields(t *testing.T) {
 		w.wantLogged("hidden", 0)
 		w.wantLogged("Tokens", 3)
 		w.wantLogged("Db__Host", 1)
+		w.wantLogged("-file", 0)
+	})
+}
+
+// TestSyncSlashInField checks that a name with a slash, which Kubernetes refuses, is split, and that
+// the warning names no field of a secret.
+func TestSyncSlashInField(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web -env dotnet common,shop", func(w *syncWorld) {
+		client := &apiClient{delivery: w.delivery}
+		w.receive(0, jsonSecretLayer(client, 1, "Proxy", `{"hidden":{"shop/one":"a","shop/two":"b"}}`))
+		w.set("Proxy/Limit=5")
+		w.wantData(kubeData{"Proxy__hidden__shop__one": "a", "Proxy__hidden__shop__two": "b", "Proxy__Limit": "5", "Plain": "1"})
+		w.wantLogged("-file", 1)
+		w.wantLogged("hidden", 0)
 	})
 }
 
