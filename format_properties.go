@@ -178,13 +178,14 @@ func parseUnicodeEscape(text string) (r rune, ok bool) {
 }
 
 // propertyName joins the levels of a key with dots. As in Spring, an index or a name in brackets
-// needs no dot, and a slash between brackets is part of the name: cors[/api/**].origins.
+// needs no dot, and a slash between brackets is part of the name: cors[/api/**].origins. As in
+// Quarkus, so is a slash in a quoted level: log.category."org/shop".level.
 func propertyName(path []string) string {
 	var b strings.Builder
-	inBrackets := false
+	inBrackets, inQuotes := false, false
 	for i, name := range path {
 		switch {
-		case inBrackets:
+		case inBrackets || inQuotes:
 			b.WriteByte('/')
 		case i > 0 && !strings.HasPrefix(name, "["):
 			b.WriteByte('.')
@@ -193,8 +194,18 @@ func propertyName(path []string) string {
 		if j := strings.LastIndexAny(name, "[]"); j >= 0 {
 			inBrackets = name[j] == '['
 		}
+		if strings.Count(name, `"`)%2 == 1 {
+			inQuotes = !inQuotes && opensQuotedLevel(name, path[i+1:])
+		}
 	}
 	return b.String()
+}
+
+// opensQuotedLevel reports whether the last quote in name starts a level that a later name closes.
+func opensQuotedLevel(name string, later []string) bool {
+	i := strings.LastIndexByte(name, '"')
+	startsLevel := i == 0 || name[i-1] == '.'
+	return startsLevel && slices.ContainsFunc(later, func(s string) bool { return strings.Contains(s, `"`) })
 }
 
 // walkProperties yields the path of each property below n, with its text. As in Spring's own

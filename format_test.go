@@ -69,6 +69,26 @@ func TestFormatOfPath(t *testing.T) {
 	}
 }
 
+// TestPropertySlashes checks which slashes of a key an export as properties keeps.
+func TestPropertySlashes(t *testing.T) {
+	t.Parallel()
+	for key, want := range map[string]string{
+		`log.category."org/shop".level`: `log.category."org/shop".level`,
+		`log/"org/shop/cart"/level`:     `log."org/shop/cart".level`,
+		`"a/b"."c/d"/e`:                 `"a/b"."c/d".e`,
+		`path."/api/"/"b"/c`:            `path."/api/"."b".c`,
+		`log/"org.shop"/level`:          `log."org.shop".level`,
+		`cors["/api"]/origins`:          `cors["/api"].origins`,
+		`disks/5"/3"/size`:              `disks.5".3".size`,
+		`"open/a/b`:                     `"open.a.b`,
+	} {
+		got, err := renderDocument(formatProperties, map[string]typedValue{key: {"1", "string"}})
+		if err != nil || string(got) != want+"=1\n" {
+			t.Errorf("%s: got %q, %v, want the name %s", key, got, err, want)
+		}
+	}
+}
+
 var documentCases = []struct {
 	format fileFormat
 	text   string
@@ -128,6 +148,7 @@ var documentCases = []struct {
 	{formatProperties, "#\na=caf\xe9", []string{"a = café"}, []string{"line 2: not valid UTF-8"}},
 	{formatProperties, "#---\ncors[/api/**].origins=*\n# section\n#---\n #---\na=1\n#----\na.b=2",
 		[]string{"cors[/api/**].origins = *", "a = 1", "a.b = 2"}, nil},
+	{formatProperties, `log.category."org/shop".level=INFO`, []string{`log.category."org/shop".level = INFO`}, nil},
 }
 
 func TestParseDocument(t *testing.T) {
