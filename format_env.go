@@ -36,6 +36,7 @@ const (
 	msgCarriageReturn = "stray carriage return; save the file with Unix newlines"
 	msgInvalidUTF8    = "invalid UTF-8; save the file as UTF-8"
 	msgTextAfterQuote = "unexpected text after the closing quote; remove it or move it inside the quotes"
+	msgBackticks      = `a backtick does not quote a multi-line value; use ' or "`
 
 	noteNoExpansion = "%s contains $ or `, which is not expanded; write the actual value, or use single quotes"
 	noteKeepsHash   = "%s includes the #, where some dotenv libraries start a comment; quote the whole value, or put a space before a comment"
@@ -187,6 +188,16 @@ type envParser struct {
 	notes    diagnostics     // lines that other tools read differently
 
 	hasReference map[string]bool // by name; see referenceNotes
+
+	backtickStart, backtickEnd int // the lines of the latest multi-line text in backticks
+}
+
+// reject records an invalid line. Between backticks, it reports those instead.
+func (p *envParser) reject(line int, errMsg string) {
+	if p.backtickStart < line && line <= p.backtickEnd {
+		line, errMsg = p.backtickStart, msgBackticks
+	}
+	p.errs.add(line, errMsg)
 }
 
 // note records a warning about a variable. format must contain one %s, for the name.
@@ -246,7 +257,7 @@ func (p *envParser) parseLine() {
 		return
 	}
 	if errMsg := nameError(name, value, hasValue); errMsg != "" {
-		p.errs.add(p.line, errMsg)
+		p.reject(p.line, errMsg)
 		p.consumeLine()
 		return
 	}
@@ -258,7 +269,7 @@ func (p *envParser) parseLine() {
 		errMsg = msgInvalidUTF8
 	}
 	if errMsg != "" {
-		p.errs.add(startLine, errMsg)
+		p.reject(startLine, errMsg)
 		return
 	}
 	if exported && hasSecondAssignment(value) {
@@ -383,11 +394,32 @@ func describeBadRune(c rune) string {
 
 // parseValue parses everything after the "=", through the end of the value's last line.
 func (p *envParser) parseValue(name string) (value, errMsg string) {
-	if rest := strings.TrimLeft(p.text, spaceChars); rest != "" && isQuote(rest[0]) {
+	rest := strings.TrimLeft(p.text, spaceChars)
+	if rest != "" && isQuote(rest[0]) {
 		p.text = rest
 		return p.parseQuoted(name)
 	}
+	if newlines := strings.Count(backtickQuoted(rest), "\n"); newlines > 0 {
+		p.backtickStart, p.backtickEnd = p.line, p.line+newlines
+		p.notes.add(p.line, msgBackticks)
+	}
 	return p.parseUnquoted(name)
+}
+
+// backtickQuoted returns the value at the start of text if it is in backticks, which Node's dotenv
+// takes for quotes, or else "".
+func backtickQuoted(text string) string {
+	text, opens := strings.CutPrefix(text, "`")
+	if !opens {
+		return ""
+	}
+	value, rest, closes := strings.Cut(text, "`")
+	rest = strings.TrimLeft(rest, spaceChars+"\r")
+	endsLine := rest == "" || rest[0] == '\n' || rest[0] == '#'
+	if !closes || !endsLine {
+		return ""
+	}
+	return value
 }
 
 func isQuote(c byte) bool { return c == '\'' || c == '"' }
@@ -629,7 +661,7 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 
 	hasDriveLetter := len(text) > 2 && text[1:3] == `:\` && unicode.IsLetter(rune(text[0]))
 	isPath := strings.HasPrefix(text, `\\`) || hasDriveLetter
-	hasNewlineEscape, expanded := false, false
+	hasNewlineEscape, keepsBackslash, expanded := false, false, false
 	var b strings.Builder
 	for i := 0; i < len(text); i++ {
 		if text[i] != '\\' {
@@ -650,6 +682,7 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 			hasNewlineEscape = true
 		default:
 			b.WriteString(text[i-1 : i+1])
+			keepsBackslash = true
 			if c == 'n' || c == 'r' {
 				hasNewlineEscape = true
 			}
@@ -660,6 +693,9 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 		p.note(startLine, `%s looks like a Windows path, so \n and \r are kept literally; use \\ for each \`, name)
 	} else if hasNewlineEscape {
 		p.note(startLine, `\n and \r in %s are decoded as newlines; use \\n for a literal \n`, name)
+	}
+	if keepsBackslash && !isPath {
+		p.note(startLine, `%s keeps a \ that some dotenv libraries read as an escape, such as \t; write the character itself, or use single quotes`, name)
 	}
 	if expanded {
 		p.noteUnexpanded(startLine, name, strings.ReplaceAll(text, `\$`, ""))
