@@ -99,9 +99,12 @@ func parseFormat(name string) (fileFormat, error) {
 	return "", errBadRequest.quotef("unknown format %q; use env, json, yaml, toml or properties", truncate(name, 40))
 }
 
-// formatOfPath returns the format that a file's extension implies.
+// formatOfPath returns the format that a file's name implies.
 func formatOfPath(path string) (f fileFormat, ok bool) {
 	f, err := parseFormat(strings.TrimPrefix(filepath.Ext(path), "."))
+	if err != nil && strings.HasPrefix(filepath.Base(path), ".env.") { // such as .env.production
+		return formatEnv, true
+	}
 	return f, err == nil
 }
 

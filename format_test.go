@@ -62,6 +62,7 @@ func TestFormatOfPath(t *testing.T) {
 	for path, want := range map[string]fileFormat{
 		".env": formatEnv, "a.b/App.JSON": formatJSON, "a.Yml": formatYAML, "a.yaml": formatYAML, "a.toml": formatTOML,
 		"a.properties": formatProperties, "json": "", "a.json/b": "", "nginx.conf": "", "-": "",
+		"a/.env.local": formatEnv, ".env.production.local": formatEnv, ".env.json": formatJSON, ".env.d/a": "", ".envrc": "",
 	} {
 		if got, ok := formatOfPath(path); got != want || ok != (want != "") {
 			t.Errorf("formatOfPath(%q) = %q, %v, want %q", path, got, ok, want)
