@@ -249,6 +249,41 @@ func TestConsoleMatrix(t *testing.T) {
 	checkValues(t, n, prod, map[string]string{"HOST": "dev"})
 }
 
+// TestConsoleMatrixSpellings checks that the spellings of a key share a row, unless one environment
+// has both, and that each cell stands for its own key.
+func TestConsoleMatrixSpellings(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	const service = "console-rows"
+	const dev, staging, prod = service + "-dev", service + "-staging", service + "-prod"
+	n.patch(t, dev, `{"Billing/PoolSize":5,"HTTP_PROXY":"a","http_proxy":"b","max-age":1}`)
+	n.patch(t, staging, `{"Billing:PoolSize":10,"HTTP_PROXY":"a","MAX_AGE":1}`)
+	n.patch(t, prod, `{"BILLING_POOLSIZE":20,"http_proxy":"b","max.age":1}`)
+
+	p := b.openSignedIn(n, adminKey, "#/-/service/"+service)
+	p.waitKeys("Billing/PoolSize HTTP_PROXY http_proxy max-age")
+	p.fill("Filter by key or value", "max.age")
+	p.waitKeys("max-age")
+	p.fill("Filter by key or value", "")
+	p.click("Missing")
+	p.waitKeys("HTTP_PROXY http_proxy")
+	p.click("Different")
+	p.waitKeys("Billing/PoolSize")
+
+	// Neither side of this promotion has the spelling of the row.
+	p.click("Select Billing/PoolSize")
+	p.click("Promote…")
+	p.waitText("Promote from "+staging+" to "+prod, ".dialog-header")
+	p.click("Keep as draft")
+	p.waitText("10 Unsaved", `[data-cell="`+prod+`/BILLING_POOLSIZE"]`)
+	p.review()
+	p.confirm()
+	checkValues(t, n, prod, map[string]string{"BILLING_POOLSIZE": "10"})
+
+	p.click("Billing:PoolSize in staging")
+	p.waitValue("10")
+}
+
 // TestConsoleEditors checks that the editor fits the value and its rules, and that several edits
 // are saved as one revision with their types.
 func TestConsoleEditors(t *testing.T) {

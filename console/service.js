@@ -7,7 +7,7 @@ import {EntryList} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
 import {state, on, emit, canEdit, whyNotEditable, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
-import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey} from './services.js'
+import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey, spellingID} from './services.js'
 import {count, keyName, mono, number, typeName} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
@@ -24,6 +24,28 @@ function differences(entries) {
     const previous = entries.slice(0, i).findLast(Boolean)
     return !!entry && !!previous && !same(previous, entry)
   })
+}
+
+/**
+ * Returns the rows of the matrix for the keys of each column. The spellings of a key share a row,
+ * as they do in a promotion, unless a column has both. The row is named by the leftmost one.
+ * @param {Set<string>[]} columns
+ * @returns {Map<string, string[]>} by the name of a row, its key in each column
+ */
+function matchSpellings(columns) {
+  const all = new Set(columns.flatMap(keys => [...keys]))
+  all.delete(recipientsKey)
+  const rows = new Map()
+  for (const spellings of Map.groupBy(all, spellingID).values()) {
+    const groups = []
+    for (const key of spellings) {
+      const isBeside = other => columns.some(keys => keys.has(key) && keys.has(other))
+      const group = groups.find(group => !group.some(isBeside))
+      if (group) group.push(key); else groups.push([key])
+    }
+    for (const group of groups) rows.set(group[0], columns.map(keys => group.find(key => keys.has(key)) ?? group[0]))
+  }
+  return rows
 }
 
 function columnHeading({ns, environment, list}) {
@@ -53,30 +75,31 @@ export async function serviceView({args: [service]}, signal) {
   const hrefOf = (ns, key) =>
     columns.some(column => column.ns === ns) ? viewHref('service', service, ns, encodeKey(key)) : href(ns, key)
   const selected = new Set()
-  let mode = 'all', shownRows = []
+  let mode = 'all', shownRows = [], keysByRow = new Map()
 
   const filter = filterField('Filter by key or value', () => draw())
   const modes = h('div.segmented', {role: 'group', 'aria-label': 'Show'})
   const selectAll = checkbox('Select all', false, ({target}) => select(shownRows.map(({key}) => key), target.checked))
-  const promotion = promotionBar(columns, selected, () => select([...selected], false))
+  const keyIn = (ns, row) => keysByRow.get(row)[columns.findIndex(column => column.ns === ns)]
+  const promotion = promotionBar(columns, selected, keyIn, () => select([...selected], false))
   const draftOf = (ns, key) => canEdit(ns) && getDraft(ns, key)
   const table = pagedTable({
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
-    signatureOf: ({key, entries, isMissing}) => JSON.stringify([
-      key, selected.has(key), isMissing, entries.map(entry => entry?.revision),
-      columns.map(({isUndelivered}) => isUndelivered(key)),
-      columns.map(({ns}) => draftOf(ns, key))
+    signatureOf: ({key, keys, entries, isMissing}) => JSON.stringify([
+      key, keys, selected.has(key), isMissing, entries.map(entry => entry?.revision),
+      columns.map(({isUndelivered}, i) => isUndelivered(keys[i])),
+      columns.map(({ns}, i) => draftOf(ns, keys[i]))
         .map(draft => draft && [draft.value.slice(0, 500), draft.type, draft.isSecret]),
     ]),
   })
   table.element.style.setProperty('--columns', String(columns.length))
   const markOpen = trackOpenSetting(table.element, signal)
 
-  function renderRow({key, entries, differs}) {
-    const values = columns.map(({ns}, i) => draftOf(ns, key) || entries[i])
+  function renderRow({key: row, keys, entries, differs}) {
+    const values = columns.map(({ns}, i) => draftOf(ns, keys[i]) || entries[i])
     const showsTypes = new Set(values.filter(Boolean).map(typeOf)).size > 1
     const cells = columns.map(({ns, environment, list, isUndelivered}, i) => {
-      const draft = draftOf(ns, key), shown = values[i], isMissing = !shown && list.isComplete
+      const key = keys[i], draft = draftOf(ns, key), shown = values[i], isMissing = !shown && list.isComplete
       const tone = draft ? 'unsaved' : isMissing ? 'missing' : differs[i] && 'differs'
       const label = {'data-environment': environment, 'data-production': isProduction(ns)}
       return h('td.cell', {class: tone, ...label, onclick: followLink},
@@ -84,11 +107,12 @@ export async function serviceView({args: [service]}, signal) {
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
           shown ? valuePreview(shown) : isMissing ? badge('Missing', 'warning') : '…',
           shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge(),
-          isUndelivered(key) && undeliveredBadge()))
+          isUndelivered(key) && undeliveredBadge(),
+          key !== row && h('span.hint', 'as ', mono(keyName(key)))))
     })
     return h('tr', canPromote &&
-      h('td.select', checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
-      h('th.key', {scope: 'row'}, keyName(key)), cells)
+      h('td.select', checkbox('Select ' + row, selected.has(row), ({target}) => select([row], target.checked))),
+      h('th.key', {scope: 'row'}, keyName(row)), cells)
   }
 
   function select(keys, isSelected) {
@@ -97,15 +121,18 @@ export async function serviceView({args: [service]}, signal) {
   }
 
   draw = () => {
-    const keys = new Set(
-      columns.flatMap(({ns, list}) => [...list.keys, ...canEdit(ns) ? listDrafts(ns).map(({key}) => key) : []]))
-    keys.delete(recipientsKey)
-    for (const key of selected) if (!keys.has(key)) selected.delete(key)
+    keysByRow = matchSpellings(
+      columns.map(({ns, list}) => new Set([...list.keys, ...canEdit(ns) ? listDrafts(ns).map(({key}) => key) : []])))
+    for (const key of selected) if (!keysByRow.has(key)) selected.delete(key)
     const matches = matcher(filter), isComplete = columns.every(({list}) => list.isComplete)
-    const all = [...keys].sort().map(key => {
-      const entries = columns.map(({list}) => list.entries.get(key))
-      return {key, entries, differs: differences(entries), isMissing: isComplete && entries.includes(undefined)}
-    }).filter(({key, entries}) => !filter.value || matches(entries.map(searchable).join('\n'), key))
+    const isWanted = ({keys, entries}) => {
+      const text = entries.map(searchable).join('\n')
+      return [...new Set(keys)].some(key => matches(text, key))
+    }
+    const all = [...keysByRow.keys()].sort().map(key => {
+      const keys = keysByRow.get(key), entries = columns.map(({list}, i) => list.entries.get(keys[i]))
+      return {key, keys, entries, differs: differences(entries), isMissing: isComplete && entries.includes(undefined)}
+    }).filter(row => !filter.value || isWanted(row))
     const rows = {
       all, missing: all.filter(row => row.isMissing), differs: all.filter(row => row.differs.includes(true)),
     }
@@ -150,8 +177,11 @@ export async function serviceView({args: [service]}, signal) {
   return {title: service, content, selection: promotion.element}
 }
 
-/** Creates the bar that promotes the selected keys from one environment to another. */
-function promotionBar(columns, selected, clear) {
+/**
+ * Creates the bar that promotes the selected rows from one environment to another. keyIn returns
+ * the key that a row stands for in a namespace.
+ */
+function promotionBar(columns, selected, keyIn, clear) {
   let isChosen = false // once the user picks a direction, it is no longer suggested
   const picker = label => h('select', {'aria-label': label, onchange() { isChosen = true; draw() }},
     columns.map(({ns, environment}) => h('option', {value: ns}, environment)))
@@ -161,21 +191,23 @@ function promotionBar(columns, selected, clear) {
   const element = h('div.action-bar', {hidden: true}, summary,
     h('div.row', h('label.inline', 'from', from), h('label.inline', 'to', to)),
     start, button('Clear', clear, {kind: 'quiet'}), obstacle)
-  const listOf = ns => columns.find(column => column.ns === ns).list
+  const has = ({ns, list}, row) => list.entries.has(keyIn(ns, row))
+  const hasSelected = column => [...selected].some(row => has(column, row))
 
   /**
    * Suggests the first environment that lacks a selected key, or else the last, and the nearest
    * source.
    */
   function suggest() {
-    const keys = [...selected]
-    const sourceFor = target =>
-      columns.slice(0, columns.indexOf(target)).findLast(({list}) => keys.some(key => list.entries.has(key)))
-    const hasGap = target => keys.some(key => !target.list.entries.has(key) && sourceFor(target)?.list.entries.has(key))
+    const sourceFor = target => columns.slice(0, columns.indexOf(target)).findLast(hasSelected)
+    const hasGap = target => {
+      const source = sourceFor(target)
+      return !!source && [...selected].some(row => !has(target, row) && has(source, row))
+    }
     const target = columns.find(hasGap) ?? columns.findLast(sourceFor) ?? columns[0]
     const others = columns.filter(column => column !== target)
     to.value = target.ns
-    from.value = (sourceFor(target) ?? others.find(({list}) => keys.some(key => list.entries.has(key))) ?? others[0]).ns
+    from.value = (sourceFor(target) ?? others.find(hasSelected) ?? others[0]).ns
   }
 
   function draw() {
@@ -183,13 +215,13 @@ function promotionBar(columns, selected, clear) {
     if (!selected.size) return isChosen = false
     if (!isChosen) suggest()
     summary.textContent = `${number(selected.size)} selected`
-    const hasSource = from.value !== to.value && [...selected].some(key => listOf(from.value).entries.has(key))
+    const hasSource = from.value !== to.value && hasSelected(columns.find(({ns}) => ns === from.value))
     start.disabled = !hasSource || !canEdit(to.value)
     patch(obstacle, !canEdit(to.value) && whyNotEditable(to.value))
   }
 
   function submit() {
-    return promote(from.value, to.value, [...selected].sort(), clear)
+    return promote(from.value, to.value, [...selected].map(row => keyIn(from.value, row)).sort(), clear)
   }
   return {element, draw}
 }
