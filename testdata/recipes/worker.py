@@ -31,4 +31,5 @@ while not ready.exists():  # it keeps retrying, so only the probe reveals a bad 
         queue.connection.ping()
         ready.touch()
     time.sleep(0.2)
-rq.Worker(queue, connection=queue.connection).work()
+# The default class runs each task in a session of its own, which would outlive -kill.
+rq.SimpleWorker(queue, connection=queue.connection).work()
