@@ -413,6 +413,10 @@ func (n *raftNode) checkMembersKnow(op opName) error {
 // internalActor is the actor of what the cluster does automatically, such as a scheduled revert.
 const internalActor = "confman"
 
+// isInternal reports whether the cluster itself has caused an event. A principal can have the same
+// name, but a client's write always has a source address.
+func (e *event) isInternal() bool { return e.Actor == internalActor && e.Source == "" }
+
 // proposeInternal proposes a command on behalf of the cluster rather than a client.
 func (n *raftNode) proposeInternal(c *command) (*result, error) {
 	c.Actor, c.CorrelationID = internalActor, rand.Text()
