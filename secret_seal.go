@@ -36,6 +36,12 @@ func (c *request) entryChange() (change, error) {
 
 var errSealsRecipients = errBadRequest.errorf("%s lists the recipients and cannot be encrypted; omit seal", recipientsKey)
 
+// placeholderProblem refuses the value that "confman export -hide" writes in place of a secret.
+func placeholderProblem(name string) error {
+	return errInvalidValue.quotef("%s is %s, the placeholder for a hidden secret; omit it to keep the secret, or send its value",
+		truncate(name, 100), redactedValue)
+}
+
 // batch returns the body of a batch write, and whether it has encrypted any of it.
 func (c *request) batch() (batch batchWrite, sealed bool, err error) {
 	batch, err = c.parseBatch()
@@ -84,6 +90,11 @@ func (c *request) flatFile() (importFile, error) {
 		return f, err
 	}
 	values, types := f.values(), f.types()
+	for name, value := range values {
+		if value == redactedValue { // even if it is not selected, it would replace the secret
+			return f, placeholderProblem(name)
+		}
+	}
 	selected := c.query["key"]
 	if selected == nil {
 		selected = slices.Collect(maps.Keys(values))
@@ -233,7 +244,10 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		}
 	}
 	var names []string
-	for name := range values {
+	for name, v := range values {
+		if v.Value == redactedValue {
+			return nil, nil, placeholderProblem(name)
+		}
 		names = append(names, variableNames(name)...)
 	}
 	exposed := exposedValues{}

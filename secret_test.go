@@ -71,6 +71,19 @@ func TestServerSideEncryption(t *testing.T) {
 		send(n, "PATCH", ns+"?raw&seal&key=API_TOKEN&key=DB_PIN", "API_TOKEN=f\nDB_PIN=g\nLOG_LEVEL=info\n",
 			http.StatusOK, `"changed":3`)
 		send(n, "PATCH", ns+"?raw&seal&key=PASWORD", "PASSWORD=h\n", http.StatusBadRequest, "cannot encrypt PASWORD")
+
+		// The placeholder of "export -hide" replaces no secret.
+		const refused = http.StatusUnprocessableEntity
+		send(n, "PATCH", ns+"?raw&seal", "LOG_LEVEL=debug\nTOKEN='(sealed)'\n", refused, "TOKEN")
+		send(n, "PATCH", ns+"?raw&seal&key=DB_PIN", "DB_PIN=h\nTOKEN='(sealed)'\n", refused, "TOKEN")
+		send(n, "PATCH", ns+"?raw&seal", `{"TOKEN":"(sealed)"}`, refused, "TOKEN")
+		send(n, "PATCH", ns+"?seal", `{"TOKEN":"(sealed)"}`, refused, "TOKEN")
+		send(n, "PUT", ns+"/TOKEN?raw&seal", "(sealed)", refused, "TOKEN")
+		batch := `{"changes":{"TOKEN":{"value":"(sealed)","seal":true}}}`
+		if resp := n.request(t, "POST", "/api/v1/batch/"+ns, batch); resp.status != refused {
+			t.Errorf("a batch with the placeholder: got %v, want %d", resp, refused)
+		}
+		send(n, "PATCH", ns+"?raw&seal&format=env", "TOKEN='(sealed)'\n", http.StatusOK, `"changed":0`)
 		c.converge()
 		if got := n.get(t, ns, "LOG_LEVEL").Value; got != "info" {
 			t.Errorf("%s: got LOG_LEVEL %.100q, want it unencrypted", n.id, got)
