@@ -256,8 +256,11 @@ func parseIdentities(source string, text []byte) (identities []age.Identity, err
 }
 
 // credentialPattern matches an age or PEM private key, a generated API key and a JWT, even if a
-// message has truncated or quoted them.
-var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY|PLUGIN)-[\w-]{8,})|\bcm_[\w-]{20,}|cm_[\w-]{43,}|eyJ[\w-]{10,}\.[\w.-]{10,}|` +
+// message has truncated or quoted them, or joined them to a name. Their prefixes alone also occur in
+// ordinary names, such as backstage-plugin-scaffolder and SurveyJobScheduler.maxThreads.
+var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY(?:-PQ)?|PLUGIN-[\w-]+)-1[A-Z0-9]{7}[\w-]*)|` +
+	`\bcm_[\w-]{20,}|cm_[\w-]{43,}|` +
+	`\beyJ[\w-]{10,}\.[\w.-]{10,}|eyJ[\w-]{10,}\.eyJ[\w.-]{7,}|` +
 	`-*BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?s:.*?END [A-Z0-9 ]*PRIVATE KEY-*|[\w+/=\\\s:]*[\w+/=])`)
 
 // credentialMarkers has a lowercase part of each alternative of credentialPattern. Running the

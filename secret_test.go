@@ -4,7 +4,9 @@
 package main
 
 import (
+	"encoding/base64"
 	"encoding/json"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +14,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -22,6 +25,7 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
+	"filippo.io/age/plugin"
 	"golang.org/x/sys/unix"
 )
 
@@ -744,6 +748,81 @@ var fakeTokens = strings.NewReplacer(
 	"{stripe-key}", "sk_live"+"_"+strings.Repeat("4eC39H", 4),
 	"{stripe-webhook}", "whsec"+"_"+strings.Repeat("4eC39H", 5),
 )
+
+// TestCredentialShapes checks that no name made of ordinary words is hidden, and that a key of
+// every kind is, wherever it stands.
+func TestCredentialShapes(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	pick := func(list ...string) string { return list[r.IntN(len(list))] }
+	words := strings.Fields(`age backstage storage image package plugin plugins secret key private pq
+		survey journey monkey job jobs json jwt scheduler scaffolder configuration max threads v1`)
+	capitalize := func(word string) string { return strings.ToUpper(word[:1]) + word[1:] }
+	styles := []struct {
+		separator string
+		spell     func(string) string
+	}{
+		{"-", strings.ToLower}, {"-", strings.ToUpper}, {"-", capitalize}, {"_", strings.ToLower},
+		{"_", strings.ToUpper}, {"", capitalize}, {" ", strings.ToLower},
+	}
+	newName := func() string {
+		style := styles[r.IntN(len(styles))]
+		parts := make([]string, 1+r.IntN(5))
+		for i := range parts {
+			parts[i] = style.spell(pick(words...))
+		}
+		return strings.Join(parts, style.separator)
+	}
+	for range 20_000 {
+		name := newName() + pick(".", "/", ":", "-", "_") + newName() + pick("", "-1", "-123456", "-1.12.0")
+		if got := hideCredentials(name); got != name {
+			t.Fatalf("%s became %s", name, got)
+		}
+	}
+
+	randomBytes := func(n int) []byte {
+		b := make([]byte, n)
+		for i := range b {
+			b[i] = byte(r.Uint32())
+		}
+		return b
+	}
+	hybrid, err := age.GenerateHybridIdentity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	encode := base64.RawURLEncoding.EncodeToString
+	for range 300 {
+		jwtStart := encode([]byte(`{"alg":"RS256","typ":"JWT"}`)) + "." + encode([]byte(`{"sub":"`+newName()+`"}`)) + "."
+		pemKey := string(pem.EncodeToMemory(&pem.Block{Type: pick("", "EC ", "OPENSSH ") + "PRIVATE KEY", Bytes: randomBytes(48)}))
+		pluginKey := plugin.EncodeIdentity(pick("yubikey", "se", "fido2-hmac", "1p"), randomBytes(32))
+		ageKey := pick(newIdentity(t).String(), hybrid.String(), pluginKey)
+		ageKey = pick(ageKey, strings.ToLower(ageKey))
+		for _, key := range []struct {
+			text     string
+			secretAt int // the offset of its secret part
+			shortest int // how many bytes of that part it needs to be recognized
+		}{
+			{ageKey, strings.LastIndex(ageKey, "-1") + 2, 7},
+			{jwtStart + encode(randomBytes(64)), len(jwtStart), 7},
+			{generateAPIKey(), len("cm_"), 43},
+			{pemKey, strings.Index(pemKey, "\n") + 1, 7},
+		} {
+			end := key.secretAt + key.shortest
+			end += r.IntN(len(key.text) - end + 1)
+			text := pick(key.text, truncate(key.text, end))
+			forms := []string{text, fmt.Sprintf("%q", "\n"+text), newName() + pick("", "-", "_", ".", "=") + text + newName()}
+			if key.text != pemKey {
+				forms = append(forms, url.PathEscape("Bearer "+text), url.QueryEscape("key="+text))
+			}
+			for _, form := range forms {
+				if got := hideCredentials(form); strings.Contains(got, key.text[key.secretAt:][:7]) {
+					t.Fatalf("%s became %s", form, got)
+				}
+			}
+		}
+	}
+}
 
 // A passwordCase is a setting and whether it holds a password.
 type passwordCase struct {
