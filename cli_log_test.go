@@ -315,3 +315,15 @@ func TestFollowKeyFromOutage(t *testing.T) {
 	n.start()
 	s.waitForText("received", "db/host")
 }
+
+// TestLogCannotBeReordered checks that no author, key or comment can reorder a line.
+func TestLogCannotBeReordered(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withAPIKey(boKey, "b\u202eo", "admin")).nodes[0]
+	s := newShell(t, boKey, n)
+	if resp := mustDo(t, "PUT", n.url+"/api/v1/config/web/K\u202eEY?raw&comment=wh%E2%80%AEy", boKey, "1"); resp.status != 201 {
+		t.Fatal(resp)
+	}
+	mustContain(t, s.wantInTerminal(0, "", nil, "log", "web"), "b·o", "K·EY", "wh·y")
+	s.wantExit(0, "", "log web", "b\u202eo", "K\u202eEY", "wh\u202ey")
+}

@@ -32,11 +32,12 @@ const (
 var errDeclined = errors.New("nothing was changed")
 
 // promptYesNo prints a question on standard error and reads the reply from in. With defaultNo,
-// anything but yes means no. Otherwise it repeats the question until the reply is clear.
+// anything but yes means no. Otherwise it repeats the question until the reply is clear. It hides
+// no credentials; see warnVerbatimf.
 func promptYesNo(in io.Reader, question, choices string) (bool, error) {
 	lines := bufio.NewReader(in)
 	for {
-		fmt.Fprintf(credentialFilter{safeStderr}, "%s %s ", question, choices)
+		fmt.Fprintf(safeStderr, "%s %s ", question, choices)
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			fmt.Fprintln(safeStderr)
@@ -53,7 +54,10 @@ func promptYesNo(in io.Reader, question, choices string) (bool, error) {
 }
 
 // confirm returns an error unless the user approves a change on standard input.
-func (c *cli) confirm(question string) error {
+func (c *cli) confirm(question string) error { return c.confirmVerbatim(hideCredentials(question)) }
+
+// confirmVerbatim is confirm for a question that lists keys, and quotes no argument.
+func (c *cli) confirmVerbatim(question string) error {
 	if c.yes {
 		return nil
 	}
@@ -224,6 +228,12 @@ func (w safeWriter) Write(b []byte) (int, error) {
 // warnf prints a note or an error to standard error, without any credentials that it quotes.
 func warnf(format string, args ...any) {
 	fmt.Fprintf(credentialFilter{messageWriter()}, "confman: "+format+"\n", args...)
+}
+
+// warnVerbatimf is warnf for a message that must name every key, and quotes no argument. A key can
+// look like a credential, and two can enclose others as the lines of a PEM block do.
+func warnVerbatimf(format string, args ...any) {
+	fmt.Fprintf(messageWriter(), "confman: "+format+"\n", args...)
 }
 
 // messageWriter returns the queue for standard error if there is one, and otherwise safeStderr.

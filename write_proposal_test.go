@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -508,6 +509,47 @@ func TestApprovalOnTerminal(t *testing.T) {
 		}
 	}
 	bo.wantExit(0, "", "log web", "HOST\u200b")
+}
+
+// TestPromptsNameEveryKey lists keys that look like an API key, or together like a private key.
+func TestPromptsNameEveryKey(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, withApprover).nodes[0]
+	ana := newShell(t, adminKey, n)
+	ana.resetHome()
+	publicKey := ana.newAgeKey("ana")
+	n.put(t, "web", recipientsKey, publicKey)
+	keys := []string{"A-BEGIN PRIVATE KEY-----", "ADMIN_PASSWORD", "B END PRIVATE KEY", "cm_ADMIN_OVERRIDE_PASSWORD"}
+	toJSON := func(value string) string {
+		return `{"` + strings.Join(keys, `":"`+value+`","`) + `":"` + value + `"}`
+	}
+	wantKeysInPrompt := func(s *shell, choices string, args ...string) (out string) {
+		t.Helper()
+		_, out = s.runInTerminal(replyTo(choices, "n\n"), args...)
+		mustContain(t, strings.Join(found(out, `(.*)`+regexp.QuoteMeta(choices)), ""), keys...)
+		return out
+	}
+
+	ana.writeText("plain.json", toJSON("hunter2-Xq7-hunter2"))
+	wantKeysInPrompt(ana, defaultYes, "import", "other", "plain.json")
+
+	secrets := toJSON(quotedSecret(t, publicKey, label{ns: "web", typ: "string"}))
+	id := n.propose(t, adminKey, "web", secrets)
+	out := wantKeysInPrompt(newShell(t, boKey, n), defaultNo, "approve", id)
+	if strings.Contains(out, hideCredentials(generateAPIKey())) {
+		t.Errorf("a warning hides a key from the approver: %s", out)
+	}
+
+	n.wantApproval(t, boKey, id, http.StatusOK)
+	wantKeysInPrompt(ana, yesOrNo, "import", "web", "plain.json")
+
+	// A prompt still hides a key that was pasted as an argument.
+	pasted := newIdentity(t).String()
+	n.put(t, "plain", "A", "1")
+	out = ana.wantInTerminal(1, defaultNo, replyTo(defaultNo, "n\n"), "copy", "plain", pasted)
+	if strings.Contains(out, pasted) {
+		t.Errorf("got %q, want a prompt without the private key", out)
+	}
 }
 
 func TestPrincipalOnTerminal(t *testing.T) {
