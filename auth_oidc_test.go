@@ -1015,6 +1015,23 @@ func TestRefusedLogin(t *testing.T) {
 	}
 }
 
+// TestSignInComment checks that a comment does not make a sign-in pass for a sign-out, which would
+// void the user's other codes.
+func TestSignInComment(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	code, other := f.code("dev"), f.code("dev")
+	path := "/api/v1/login?comment=" + url.QueryEscape(signOutComment)
+	if resp := proxyRequest(t, "POST", f.baseURL+path, "", `{"code":"`+code+`","verifier":"mine"}`); resp.status/100 != 2 {
+		t.Fatal(resp)
+	}
+	comment := f.c.nodes[0].lastEvent(t, "").Comment
+	if !strings.HasPrefix(comment, "signed in with ") || !strings.HasSuffix(comment, signOutComment) {
+		t.Errorf("got the comment %q, want the prefix that the web UI matches, then the user's", comment)
+	}
+	f.want("session from the other code", f.session(other), "dev")
+}
+
 // TestSignOut checks that signing out ends only the caller's session, and "key rm" all of them.
 func TestSignOut(t *testing.T) {
 	t.Parallel()
