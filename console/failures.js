@@ -7,7 +7,7 @@ import {isConfigEvent, ignoreOutage} from './store.js'
 import {quiet, configPath, previewWrite, get, getAll, findNote, ifMissing} from './api.js'
 import {badge, button} from './components.js'
 import {state, on, emit, canEdit, canWrite} from './state.js'
-import {recipientsKey, rollbackComment} from './services.js'
+import {isRollbackComment, recipientsKey} from './services.js'
 import {ago} from './format.js'
 import {h, coalesce} from './dom.js'
 
@@ -147,7 +147,7 @@ function latestChangeLine({layers}) {
   const {layer, change} = latest, isListed = changesOf(layer).some(({revision}) => revision === change.revision)
   return !isListed && h('p.latest', 'Latest change: revision ',
     describeChange(layer.namespace, change, layers.length > 1), ' ', ago(change.timestamp),
-    change.comment.startsWith(rollbackComment) && ', as a rollback', '.')
+    isRollbackComment(change.comment) && ', as a rollback', '.')
 }
 
 /** Renders the changes that may have to do with a failure. @param {Verdict} failure */

@@ -13,7 +13,7 @@ import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
 import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
 import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
 import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
-  rollbackComment} from './services.js'
+  rollbackComment, isOverrideComment, isRollbackComment} from './services.js'
 import {ago, count, linkify, number} from './format.js'
 import {h, fill, query, renderList} from './dom.js'
 
@@ -344,8 +344,8 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   })
 
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
-  const isRollback = comment.startsWith(rollbackComment) // to undo it would store the bad values again
-  const isOverride = comment.endsWith(overrideComment)
+  const isRollback = isRollbackComment(comment) // to undo it would store the bad values again
+  const isOverride = isOverrideComment(comment)
   const why = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
   const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canEdit(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)

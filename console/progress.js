@@ -7,7 +7,7 @@ import {tally, isAwaited} from './rollout.js'
 import {isConfigEvent} from './store.js'
 import {button, changeLink, toast, lastingToast, toastDuration} from './components.js'
 import {state, on, emit, canEdit} from './state.js'
-import {rollbackComment} from './services.js'
+import {isRollbackComment} from './services.js'
 import {count} from './format.js'
 import {$, h, fill, patch, sleep} from './dom.js'
 
@@ -136,9 +136,9 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn = nul
   const draw = () => element.isConnected ? patch(offer, !replacedIn && recoveryOffer(change, goodAt)) : shown.abort()
   const written = new Set(keys)
   const isRemedy = event => event.namespace === ns && event.revision > revision && isConfigEvent(event) &&
-    (written.has(event.key) || event.comment.startsWith(rollbackComment))
+    (written.has(event.key) || isRollbackComment(event.comment))
   const isRollbackByOther = ({actor, key, comment}) =>
-    actor !== state.me.actor && written.has(key) && comment.startsWith(rollbackComment)
+    actor !== state.me.actor && written.has(key) && isRollbackComment(comment)
   on('changes', events => {
     const remedies = events.filter(isRemedy)
     if (!remedies.length || !element.isConnected) return

@@ -16,7 +16,7 @@ import {button, linkButton, badge, callout, changeLink, codeBlock, emptyState, i
   productionBadge} from './components.js'
 import {state, on, emit, canApprove, watchUser, href, proposalHref, viewHref} from './state.js'
 import {affectsRecipients, isSealed, recipientsKey, recipientsLast, rollbackComment, spellOverride, typeOf,
-  variableName} from './services.js'
+  isRollbackComment, variableName} from './services.js'
 import {ago, count, exactDuration, exactTime, linkify, listKeys, mono, typeName} from './format.js'
 import {h, fill, patch, coalesce} from './dom.js'
 
@@ -186,7 +186,7 @@ function closedPage(id, {opened = null, applied = null, closed = null, next = nu
       h('p', 'Check the link, and your access to its namespace.'), linkButton('All proposals', viewHref('proposals')))
   }
   const ns = opened.namespace, outcome = applied ? 'Approved' : 'Rejected'
-  const rollback = next?.comment.startsWith(rollbackComment) && next
+  const rollback = next && isRollbackComment(next.comment) && next
   return [
     header(id, ns, badge(outcome, applied && !rollback && 'success'), rollback && stateBadge('rolled-back')),
     rollback && callout('warning', h('b', 'This change was rolled back'), ' in ', changeLink(ns, rollback.revision),

@@ -61,9 +61,15 @@ export const rollbackComment = 'Rolled back: '
 /** Ends the comment of a write that has skipped its rollout. */
 export const overrideComment = '(-now)'
 
+/** @param {string} comment */
+export const isRollbackComment = comment => comment.startsWith(rollbackComment)
+
+/** @param {string} comment */
+export const isOverrideComment = comment => comment.endsWith(overrideComment)
+
 /** Returns a comment with that mark in the words of the web UI. */
 export const spellOverride = comment =>
-  comment.endsWith(overrideComment) ? comment.slice(0, -overrideComment.length) + '(rollout skipped)' : comment
+  isOverrideComment(comment) ? comment.slice(0, -overrideComment.length) + '(rollout skipped)' : comment
 
 /** Counts the settings of a listed namespace, without its recipients. */
 export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys
