@@ -43,6 +43,8 @@ type application struct {
 	forwarded      []syscall.Signal // since the child received its settings, except terminalSignals
 	forwardedAt    time.Time        // the last of those
 	isAskedToExit  bool             // by a restart, and not since
+	request        syscall.Signal   // the last signal that has asked the supervisor to exit
+	requestedAt    time.Time        // when that arrived
 	stoppedWith    syscall.Signal   // what the supervisor was stopped with, if the child got stopSignal
 	killTimer      <-chan time.Time // receives when it is time to call kill
 	interruptTimer <-chan time.Time // in phaseInterrupted, receives when it is time to call resume
@@ -117,6 +119,9 @@ func (a *application) kill() {
 // forward passes a signal that the supervisor received on to the child. SIGTERM becomes its stop
 // signal.
 func (a *application) forward(sig syscall.Signal) {
+	if sig == a.request && time.Since(a.requestedAt) < signalRepeatWindow {
+		return
+	}
 	if !slices.Contains(terminalSignals, sig) {
 		a.forwardedAt = time.Now()
 		if !slices.Contains(a.forwarded, sig) {
@@ -139,8 +144,7 @@ func (a *application) forward(sig syscall.Signal) {
 		a.interrupt()
 		a.child.signal(sig)
 	case isInterrupt: // a request to stop, however long that takes
-		a.phase = phaseStopping
-		a.interruptTimer = nil
+		a.enterStopping(sig)
 		a.child.signal(sig)
 	default:
 		a.child.signal(sig)
@@ -158,17 +162,26 @@ func (a *application) interrupt() {
 // stop asks the child to exit for good, because the supervisor has received sig. Its sender decides
 // how long the child may take.
 func (a *application) stop(sig syscall.Signal) {
-	if a.phase != phaseStopping && a.stopSignal != syscall.SIGTERM {
+	mayBeIgnored := a.stopSignal != syscall.SIGTERM || a.isAskedToExit
+	if a.phase != phaseStopping && mayBeIgnored {
 		time.AfterFunc(a.killTimeout, a.noteSlowStop)
 	}
-	a.phase = phaseStopping
+	a.enterStopping(sig)
 	a.stoppedWith = sig
-	a.interruptTimer, a.killTimer = nil, nil
+	a.killTimer = nil
 	a.systemd.beginStop()
 	if !a.isAskedToExit { // a worker such as RQ takes a second signal as an order to kill its task
 		a.child.signal(a.stopSignal)
 	}
 	a.isAskedToExit = false
+}
+
+// enterStopping records that a signal has asked the supervisor to exit.
+func (a *application) enterStopping(sig syscall.Signal) {
+	a.phase = phaseStopping
+	a.interruptTimer = nil
+	a.request = sig
+	a.requestedAt = time.Now()
 }
 
 // noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.

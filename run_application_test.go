@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // startOnTerminal starts a service in the foreground of a new terminal, and returns its keyboard.
@@ -126,7 +127,8 @@ func TestWaitDuringSIGQUIT(t *testing.T) {
 }
 
 // TestStopDuringRestart checks that a worker which drains for a change is not asked again when the
-// supervisor is stopped. Many take a second signal as an order to kill their task.
+// supervisor is stopped, even if that signal arrives twice. Many take a second signal as an order to
+// kill their task.
 func TestStopDuringRestart(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -145,7 +147,7 @@ func TestStopDuringRestart(t *testing.T) {
 			ns := "stop-restart-" + name
 			n.put(t, ns, "LEVEL", "1")
 			worker := `trap 'echo asked >>notes' ` + test.stopSignal + `; trap 'echo usr2 >>notes' USR2
-				echo "$LEVEL" >>notes; until [ -e finish ]; do sleep 0.1; done`
+				echo "$LEVEL" >>notes; until [ -e finish ]; do sleep 0.02; done`
 			args := []string{"-stop-signal", test.stopSignal, "-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", worker}
 			s := newShell(t, adminKey, n)
 			var svc *service
@@ -160,9 +162,15 @@ func TestStopDuringRestart(t *testing.T) {
 			n.put(t, ns, "LEVEL", "2")
 			svc.waitForNote("asked")
 
+			sentAt := time.Now()
 			svc.cmd.Process.Signal(test.sent)
 			svc.syncSignals()
 			svc.checkNotesWithoutSync(t, "1", "asked")
+			repeatSignal(svc.cmd.Process, test.sent, sentAt)
+			svc.syncSignals()
+			svc.checkNotesWithoutSync(t, "1", "asked")
+
+			time.Sleep(signalRepeatWindow)
 			svc.cmd.Process.Signal(test.sent) // this one is meant as a second
 			svc.waitForNote("asked")
 			finish()
