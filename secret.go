@@ -257,10 +257,11 @@ func parseIdentities(source string, text []byte) (identities []age.Identity, err
 
 // credentialPattern matches an age or PEM private key, a generated API key and a JWT, even if a
 // message has truncated or quoted them, or joined them to a name. Their prefixes alone also occur in
-// ordinary names, such as backstage-plugin-scaffolder and SurveyJobScheduler.maxThreads.
+// ordinary names, such as backstage-plugin-scaffolder and SurveyJobScheduler.maxThreads. Inside a
+// word, a JWT therefore needs a payload that starts with {", or a header that starts like {"alg":".
 var credentialPattern = regexp.MustCompile(`(?i:AGE-(?:SECRET-KEY(?:-PQ)?|PLUGIN-[\w-]+)-1[A-Z0-9]{7}[\w-]*)|` +
 	`\bcm_[\w-]{20,}|cm_[\w-]{43,}|` +
-	`\beyJ[\w-]{10,}\.[\w.-]{10,}|eyJ[\w-]{10,}\.eyJ[\w.-]{7,}|` +
+	`\beyJ[\w-]{10,}\.[\w.-]{10,}|eyJ[\w-]{10,}\.eyJ[\w.-]{7,}|eyJ\w{4}iOiJ[\w-]+\.[\w.-]{10,}|` +
 	`-*BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?s:.*?END [A-Z0-9 ]*PRIVATE KEY-*|[\w+/=\\\s:]*[\w+/=])`)
 
 // credentialMarkers has a lowercase part of each alternative of credentialPattern. Running the

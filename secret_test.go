@@ -794,6 +794,7 @@ func TestCredentialShapes(t *testing.T) {
 	encode := base64.RawURLEncoding.EncodeToString
 	for range 300 {
 		jwtStart := encode([]byte(`{"alg":"RS256","typ":"JWT"}`)) + "." + encode([]byte(`{"sub":"`+newName()+`"}`)) + "."
+		jweStart := encode([]byte(pick(`{"alg":"dir","enc":"A256GCM"}`, `{"enc":"A256GCM","alg":"dir"}`))) + ".."
 		pemKey := string(pem.EncodeToMemory(&pem.Block{Type: pick("", "EC ", "OPENSSH ") + "PRIVATE KEY", Bytes: randomBytes(48)}))
 		pluginKey := plugin.EncodeIdentity(pick("yubikey", "se", "fido2-hmac", "1p"), randomBytes(32))
 		ageKey := pick(newIdentity(t).String(), hybrid.String(), pluginKey)
@@ -805,6 +806,7 @@ func TestCredentialShapes(t *testing.T) {
 		}{
 			{ageKey, strings.LastIndex(ageKey, "-1") + 2, 7},
 			{jwtStart + encode(randomBytes(64)), len(jwtStart), 7},
+			{jweStart + encode(randomBytes(12)) + "." + encode(randomBytes(64)), len(jweStart), 10},
 			{generateAPIKey(), len("cm_"), 43},
 			{pemKey, strings.Index(pemKey, "\n") + 1, 7},
 		} {
