@@ -648,6 +648,9 @@ func (p *envParser) parseSegment(name string) (segment, errMsg string) {
 	return p.consume(end + 2)[1 : end+1], ""
 }
 
+// relativeWindowsPath matches the start of a path such as .\tools or %APPDATA%\tool.
+var relativeWindowsPath = regexp.MustCompile(`^(\.\.?|%\w+%)\\`)
+
 // parseDoubleQuoted parses a double-quoted segment. A backslash escapes ", \, $, a backtick and a
 // newline. \n and \r are decoded unless the segment looks like a Windows path.
 func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
@@ -694,7 +697,8 @@ func (p *envParser) parseDoubleQuoted(name string) (segment, errMsg string) {
 	} else if hasNewlineEscape {
 		p.note(startLine, `\n and \r in %s are decoded as newlines; use \\n for a literal \n`, name)
 	}
-	if keepsBackslash && !isPath {
+	looksLikePath := isPath || relativeWindowsPath.MatchString(text)
+	if keepsBackslash && !looksLikePath {
 		p.note(startLine, `%s keeps a \ that some dotenv libraries read as an escape, such as \t; write the character itself, or use single quotes`, name)
 	}
 	if expanded {
