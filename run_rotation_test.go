@@ -75,6 +75,7 @@ func testRotationRecipe(t *testing.T) {
 	migrate("CREATE TABLE orders (id serial)")
 	asSuperuser(manualCommand(t, page, "(?s)^```sql\n(CREATE .*?)^```"))
 	migrate("CREATE TABLE refunds (id serial)")
+	migrate("SET ROLE NONE; CREATE TABLE carts (id serial)") // as in a session that was already open
 	for range 2 {
 		h.start(`confman run -rolling -healthy 2s -probe 'query "TABLE orders"' shop-production -- sleep 3600`)
 	}
@@ -82,12 +83,12 @@ func testRotationRecipe(t *testing.T) {
 	forgotten := h.start(psql("shop_a", "first") + ` -c '\warn connected' -c 'SELECT pg_sleep(3600)'`)
 	forgotten.waitForStderr("connected")
 
-	asSuperuser(strings.Replace(manualCommand(t, page, "`(ALTER ROLE shop_b LOGIN .*?)`"), "...", "second", 1))
+	asSuperuser(strings.Replace(manualCommand(t, page, "(?s)^```sql\n(ALTER ROLE shop_b .*?)^```"), "...", "second", 1))
 	h.writeText("password", "second\n")
 	h.mustRunScript(manualCommand(t, page, `^(confman set .*DB_USER=shop_b .*)`))
-	asSuperuser(manualCommand(t, page, "(?s)^```sql\n(ALTER .*?)^```"))
+	asSuperuser(manualCommand(t, page, "(?s)^```sql\n(ALTER ROLE shop_a .*?)^```"))
 
-	got := migrate(`ALTER TABLE orders ADD total int; ALTER TABLE refunds ADD total int;
+	got := migrate(`ALTER TABLE orders ADD total int; ALTER TABLE refunds ADD total int; ALTER TABLE carts ADD total int;
 		INSERT INTO refunds (total) VALUES (5); CREATE TABLE notes (); SELECT session_user, total FROM refunds`)
 	if got != "shop_b|5\n" {
 		t.Errorf("got %q, want the new user and its row", got)
