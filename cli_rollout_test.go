@@ -265,7 +265,7 @@ func TestOneNotePerCause(t *testing.T) {
 	wantOneNote("status")
 	wantOneNote("set", "common", "A=bad", "-wait", "1m")
 
-	n.request(t, "PATCH", "/api/v1/config/common?comment=Rolled+back:+x", `{"A":"1"}`)
+	n.request(t, "PATCH", fmt.Sprint("/api/v1/config/common?comment=Rolled+back:+x&from=common@", good[0]), "")
 	rollback := n.lastEvent(t, "common").Revision
 	checkInAll(status, func(r groupView) bool { return r.Target.at(0) == rollback })
 	verdicts := n.rollouts(t, adminKey, fmt.Sprint("namespace=common&revision=", bad.revision))
