@@ -38,6 +38,28 @@ func (s *shell) startService(args ...string) *service {
 	return svc
 }
 
+// startDetached starts a service that has no terminal.
+func (s *shell) startDetached(args ...string) *service {
+	s.tb.Helper()
+	svc := s.prepareService(args...)
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	svc.start()
+	return svc
+}
+
+// startOnTerminal starts a service in the foreground of a new terminal, and returns its keyboard.
+func (s *shell) startOnTerminal(args ...string) (svc *service, keyboard *os.File) {
+	s.tb.Helper()
+	keyboard, tty := openTerminal(s.tb)
+	s.tb.Cleanup(func() { keyboard.Close() })
+	defer tty.Close()
+	svc = s.prepareService(args...)
+	svc.cmd.Stdin = tty
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	svc.start()
+	return svc, keyboard
+}
+
 // prepareService returns a service that has not been started yet.
 func (s *shell) prepareService(args ...string) *service {
 	s.tb.Helper()

@@ -42,9 +42,9 @@ type application struct {
 	phase          phase
 	forwarded      []syscall.Signal // since the child received its settings, except terminalSignals
 	forwardedAt    time.Time        // the last of those
-	isAskedToExit  bool             // by a restart, and not since
-	request        syscall.Signal   // the last signal that has asked the supervisor to exit
-	requestedAt    time.Time        // when that arrived
+	isDraining     bool             // a restart has sent stopSignal, and no request to stop has followed
+	stopRequest    syscall.Signal   // the last signal that has asked the supervisor to exit
+	stopRequestAt  time.Time        // when that arrived
 	stoppedWith    syscall.Signal   // what the supervisor was stopped with, if the child got stopSignal
 	killTimer      <-chan time.Time // receives when it is time to call kill
 	interruptTimer <-chan time.Time // in phaseInterrupted, receives when it is time to call resume
@@ -61,7 +61,7 @@ func (a *application) isSidecar() bool { return len(a.command) == 0 }
 func (a *application) start(env map[string]string, signals signalInbox) error {
 	a.phase = phaseRunning
 	a.forwarded, a.stoppedWith = nil, 0
-	a.isAskedToExit = false
+	a.isDraining = false
 	a.killTimer, a.interruptTimer = nil, nil
 	cmd := newCommand(a.command, env)
 	a.systemd.prepare(cmd)
@@ -103,7 +103,7 @@ func (a *application) reload(sig syscall.Signal) {
 func (a *application) beginRestart(p phase) {
 	a.systemd.beginRestart()
 	a.phase, a.killTimer = p, time.After(a.killTimeout)
-	a.isAskedToExit = true
+	a.isDraining = true
 	a.child.signal(a.stopSignal)
 }
 
@@ -119,7 +119,7 @@ func (a *application) kill() {
 // forward passes a signal that the supervisor received on to the child. SIGTERM becomes its stop
 // signal.
 func (a *application) forward(sig syscall.Signal) {
-	if sig == a.request && time.Since(a.requestedAt) < signalRepeatWindow {
+	if sig == a.stopRequest && time.Since(a.stopRequestAt) < signalRepeatWindow {
 		return
 	}
 	if !slices.Contains(terminalSignals, sig) {
@@ -162,7 +162,7 @@ func (a *application) interrupt() {
 // stop asks the child to exit for good, because the supervisor has received sig. Its sender decides
 // how long the child may take.
 func (a *application) stop(sig syscall.Signal) {
-	mayBeIgnored := a.stopSignal != syscall.SIGTERM || a.isAskedToExit
+	mayBeIgnored := a.stopSignal != syscall.SIGTERM || a.isDraining
 	if a.phase != phaseStopping && mayBeIgnored {
 		time.AfterFunc(a.killTimeout, a.noteSlowStop)
 	}
@@ -170,18 +170,18 @@ func (a *application) stop(sig syscall.Signal) {
 	a.stoppedWith = sig
 	a.killTimer = nil
 	a.systemd.beginStop()
-	if !a.isAskedToExit { // a worker such as RQ takes a second signal as an order to kill its task
+	if !a.isDraining { // a worker such as RQ takes a second signal as an order to kill its task
 		a.child.signal(a.stopSignal)
 	}
-	a.isAskedToExit = false
+	a.isDraining = false
 }
 
 // enterStopping records that a signal has asked the supervisor to exit.
 func (a *application) enterStopping(sig syscall.Signal) {
 	a.phase = phaseStopping
 	a.interruptTimer = nil
-	a.request = sig
-	a.requestedAt = time.Now()
+	a.stopRequest = sig
+	a.stopRequestAt = time.Now()
 }
 
 // noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.
@@ -192,7 +192,7 @@ func (a *application) noteSlowStop() {
 // isResize reports whether a signal may only mean that the terminal has changed its size.
 func isResize(sig syscall.Signal) bool { return slices.Contains(terminalSignals, sig) && hasTerminal() }
 
-// resume concludes that the child has survived the signal of an interrupt.
+// resume concludes that the child has survived Ctrl-C or SIGQUIT.
 func (a *application) resume() { a.phase, a.interruptTimer = phaseRunning, nil }
 
 // followSuspension suspends the supervisor if Ctrl-Z has suspended the child.

@@ -13,19 +13,6 @@ import (
 	"time"
 )
 
-// startOnTerminal starts a service in the foreground of a new terminal, and returns its keyboard.
-func (s *shell) startOnTerminal(args ...string) (svc *service, keyboard *os.File) {
-	s.tb.Helper()
-	keyboard, tty := openTerminal(s.tb)
-	s.tb.Cleanup(func() { keyboard.Close() })
-	defer tty.Close()
-	svc = s.prepareService(args...)
-	svc.cmd.Stdin = tty
-	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	svc.start()
-	return svc, keyboard
-}
-
 // syncSignals returns once a child has handled the signals that were sent so far. That child must note
 // "usr2" on SIGUSR2. Pending signals arrive in the order of their numbers, so this takes two rounds.
 func (svc *service) syncSignals() {

@@ -254,6 +254,22 @@ func TestGroupDiesWithRun(t *testing.T) {
 	}
 }
 
+// TestReleasedLifeline checks that releasing a lifeline kills nothing.
+func TestReleasedLifeline(t *testing.T) {
+	t.Parallel()
+	cmd := exec.Command("sleep", "600")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	newLifeline(cmd.Process.Pid).release()
+	cmd.Process.Signal(syscall.SIGTERM)
+	cmd.Wait()
+	if got := cmd.ProcessState.Sys().(syscall.WaitStatus).Signal(); got != syscall.SIGTERM {
+		t.Errorf("the process got %v, want it to live until SIGTERM", got)
+	}
+}
+
 // TestKilledRunSparesScript checks that SIGKILL for the supervisor does not reach the script that shares
 // its terminal and process group.
 func TestKilledRunSparesScript(t *testing.T) {

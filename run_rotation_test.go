@@ -101,7 +101,7 @@ func testRotationRecipe(t *testing.T) {
 	}
 	eventually(t, waitTimeout, func() error {
 		if count := migrate("SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop_a'"); count != "0\n" {
-			return fmt.Errorf("the sessions of shop_a number %s", count)
+			return fmt.Errorf("shop_a still has %s sessions", strings.TrimSpace(count))
 		}
 		return nil
 	})
