@@ -29,12 +29,12 @@ const (
 )
 
 // retentionLoop enforces the configured retention whenever this node is the leader.
-func (n *raftNode) retentionLoop() error {
-	for pause := time.Second; sleepContext(n.ctx, pause); {
+func (s *server) retentionLoop() error {
+	for pause := time.Second; sleepContext(s.node.ctx, pause); {
 		start := time.Now()
-		trimmed, err := n.trimOnce()
+		trimmed, err := s.trimOnce()
 		if err != nil && !errors.Is(err, context.Canceled) {
-			n.log.Debug("audit log trim failed", "error", err) // the next iteration retries
+			s.log.Debug("audit log trim failed", "error", err) // the next iteration retries
 		}
 		pause = time.Second
 		if trimmed {
@@ -45,27 +45,27 @@ func (n *raftNode) retentionLoop() error {
 }
 
 // trimOnce proposes one trim if this node is the leader and there is enough to remove.
-func (n *raftNode) trimOnce() (trimmed bool, err error) {
-	limits := n.cfg.Audit
+func (s *server) trimOnce() (trimmed bool, err error) {
+	limits := s.cfg.Audit
 	keepsEverything := limits.KeepDays == 0 && limits.KeepEvents == 0
-	if keepsEverything || !n.isLeader() {
+	if keepsEverything || !s.node.isLeader() {
 		return false, nil
 	}
 	var cutoff int64
 	if limits.KeepDays > 0 {
-		cutoff = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
+		cutoff = s.node.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
 	}
-	t, err := inView(n.store, func(v *view) *trimRequest { return v.nextTrim(uint64(limits.KeepEvents), cutoff) })
+	t, err := inView(s.store, func(v *view) *trimRequest { return v.nextTrim(uint64(limits.KeepEvents), cutoff) })
 	if err != nil || t == nil {
 		return false, err
 	}
-	if err := n.members.renewRemovals(t.Through); err != nil {
+	if err := s.node.members.renewRemovals(t.Through); err != nil {
 		return false, err
 	}
-	if _, err := n.proposeInternal(&command{Op: opTrim, Trim: t}); err != nil {
+	if _, err := s.node.proposeInternal(&command{Op: opTrim, Trim: t}); err != nil {
 		return false, err
 	}
-	n.log.Info("audit log trimmed", "through", t.Through)
+	s.log.Info("audit log trimmed", "through", t.Through)
 	return true, nil
 }
 

@@ -312,39 +312,42 @@ func noRevertError(rev uint64) error {
 }
 
 // revertLoop proposes reverts as they become due, whenever this node is the leader.
-func (n *raftNode) revertLoop() error {
-	for sleepContext(n.ctx, 250*time.Millisecond) {
-		n.clock.now() // detect clock jumps as they happen, even on a follower
-		if !n.isLeader() {
+func (s *server) revertLoop() error {
+	for sleepContext(s.node.ctx, 250*time.Millisecond) {
+		if s.node.raft.Load() == nil { // the clock of a new machine may be set while it waits to join
 			continue
 		}
-		due, err := inView(n.store, func(v *view) []uint64 { return v.dueReverts(n.clock.now()) })
+		s.node.clock.now() // detect clock jumps as they happen, even on a follower
+		if !s.node.isLeader() {
+			continue
+		}
+		due, err := inView(s.store, func(v *view) []uint64 { return v.dueReverts(s.node.clock.now()) })
 		if err != nil {
-			n.log.Debug("cannot read pending reverts", "error", err)
+			s.log.Debug("cannot read pending reverts", "error", err)
 		}
 		for _, rev := range due {
-			if err := n.proposeRevert(rev); err != nil {
-				n.log.Debug("revert failed, will retry", "revision", rev, "error", err)
+			if err := s.proposeRevert(rev); err != nil {
+				s.log.Debug("revert failed, will retry", "revision", rev, "error", err)
 				break
 			}
-			n.log.Info("temporary change reverted", "revision", rev)
+			s.log.Info("temporary change reverted", "revision", rev)
 		}
 	}
 	return nil
 }
 
 // proposeRevert rolls back a temporary change. Like any write, it waits for its namespace's lock.
-func (n *raftNode) proposeRevert(rev uint64) error {
-	r, err := inView(n.store, func(v *view) *revert { return v.revert(rev) })
+func (s *server) proposeRevert(rev uint64) error {
+	r, err := inView(s.store, func(v *view) *revert { return v.revert(rev) })
 	if r == nil {
 		return err
 	}
-	unlock, err := n.namespaces.lock(r.Namespace, sharedLock, n.internalDeadline())
+	unlock, err := s.namespaces.lock(r.Namespace, sharedLock, s.node.internalDeadline())
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	_, err = n.proposeInternal(&command{Op: opRevert, Revert: rev})
+	_, err = s.node.proposeInternal(&command{Op: opRevert, Revert: rev})
 	return err
 }
 

@@ -60,9 +60,9 @@ func (c *request) recordUse(status int) {
 	case c.caller.keys == nil: // not authenticated, perhaps because the node is still starting
 	case isRejected:
 	case status/100 == 2 || status == http.StatusNotModified:
-		c.s.node.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now(), c.isIdle(status))
+		c.s.auth.usage.record(c.caller, c.read, c.s.mayHaveExisted, c.clientAddr(), time.Now(), c.isIdle(status))
 	default:
-		c.s.node.usage.record(c.caller, nil, nil, "", time.Now(), c.isIdle(status))
+		c.s.auth.usage.record(c.caller, nil, nil, "", time.Now(), c.isIdle(status))
 	}
 }
 
@@ -437,7 +437,7 @@ func (s *server) collectUsage(c *request, q usageQuery) (all usageSummary, gaps 
 
 	all.LastUsed = map[string]time.Time{}
 	index := map[readKey]int{}
-	for _, sum := range append(summaries, s.node.usage.summary(q)) {
+	for _, sum := range append(summaries, s.auth.usage.summary(q)) {
 		all.Since = laterTime(all.Since, sum.began(time.Now()))
 		all.DroppedBefore = laterTime(all.DroppedBefore, sum.DroppedBefore)
 		for id, t := range sum.LastUsed {

@@ -429,7 +429,7 @@ func TestIdleUsageSavedHourly(t *testing.T) {
 		s := newReadOnlyServer(w)
 		running, stop := context.WithCancel(t.Context())
 		defer stop()
-		go s.node.usage.saveEvery(running, time.Minute, w.st.dir, s.log)
+		go s.auth.usage.saveEvery(running, time.Minute, w.st.dir, s.log)
 		check := func(name string, within time.Duration, want bool) {
 			time.Sleep(within)
 			synctest.Wait()

@@ -104,7 +104,8 @@ func newReadOnlyServer(w *testStore) *server {
 	n.logs = new(raftLog)
 	n.snapshots = new(snapshotStore)
 	w.st.incomplete = false
-	s.startServing(w.st, n)
+	s.attach(n)
+	s.startServing()
 	s.auth.keysSynced.Store(true)
 	return s
 }

@@ -163,11 +163,11 @@ func (s *server) serveMetrics(c *request) error {
 	}
 
 	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
-	paused, failed, down := countTroubles(n.troubledRollouts())
+	paused, failed, down := countTroubles(s.rollouts.troubledRollouts())
 	gauge(`rollouts{state="paused"}`, float64(paused))
 	gauge(`rollouts{state="failed"}`, float64(failed))
 	gauge(`rollouts{state="down"}`, float64(down))
-	gauge("failed_programs", float64(n.programs.countFailed()))
+	gauge("failed_programs", float64(s.programs.countFailed()))
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()

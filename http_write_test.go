@@ -77,7 +77,7 @@ func TestRefusedPlanTakesNoLock(t *testing.T) {
 	n := s.node
 	startInmemLeader(t, n)
 	s.cfg.Cluster.RequestTimeout = 60_000
-	unlock, _ := n.namespaces.lock("app", sharedLock, time.Now()) // the exclusive lock is out of reach
+	unlock, _ := s.namespaces.lock("app", sharedLock, time.Now()) // the exclusive lock is out of reach
 	defer unlock()
 	for _, plan := range []func(*view) ([]change, error){
 		func(*view) ([]change, error) { return nil, errWriteTooLarge },

@@ -301,14 +301,16 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		log.Info("state.db compacted", "freed", freed)
 		disk.refreshUsage()
 	}
-	warnings := func() []string { return cert.warnings(cfg.self().Address) }
-	n, err := startNode(cfg, st, files, peers, s, warnings, log)
+	n, err := buildNode(cfg, st, files, peers, log)
+	if err == nil {
+		n.warnings = func() []string { return cert.warnings(cfg.self().Address) }
+		err = s.start(n)
+	}
 	if err != nil {
 		st.Close() // state.db may be the only full copy, and must not be discarded after a reboot
 		return withDiskFullAdvice(err)
 	}
 
-	s.startServing(st, n)
 	go s.auth.watchKeys(hup, s.reload, s.closing)
 	go func() { // a stalled reader must not prevent the shutdown
 		fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
@@ -328,6 +330,29 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 	log.Info("shutting down")
 	return s.shutdown(srv, api, serveErr)
+}
+
+// start starts the Raft node, and then what is built on it. Closing the node stops both.
+func (s *server) start(n *raftNode) error {
+	s.attach(n)
+	usage := s.auth.usage
+	usage.load(n.disk.dir, s.log) // before a peer can ask for it
+	err := n.start(s, peerRoutes{
+		"/programs":     s.programs.handleListRPC,     // the instances on this node that use a namespace
+		"/programs/all": s.programs.handleListRPC,     // those that use any namespace
+		"/rollouts":     s.rollouts.handleRolloutsRPC, // the leader's verdicts
+		"/usage":        usage.handleRPC,              // the reads that this node has served
+	})
+	if err != nil {
+		return err
+	}
+
+	s.startServing()
+	n.startTask(s.revertLoop)
+	n.startTask(s.retentionLoop)
+	n.startTask(s.rollouts.rolloutLoop)
+	n.startTask(func() error { return usage.saveEvery(n.ctx, time.Minute, n.disk.dir, s.log) })
+	return nil
 }
 
 // openLog returns the node's logger. It writes to standard error through a queue, and never waits

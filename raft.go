@@ -47,11 +47,10 @@ type raftNode struct {
 	disk    *disk
 	network *network
 
-	raft       atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
-	logs       *raftLog
-	snapshots  *snapshotStore
-	queue      chan *queuedCommand
-	namespaces namespaceLocks // keeps a read-modify-write from starving
+	raft      atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
+	logs      *raftLog
+	snapshots *snapshotStore
+	queue     chan *queuedCommand
 
 	// leaderTerm is the term in which this node is the leader. It is set only after the node has
 	// applied everything that earlier leaders committed.
@@ -59,9 +58,6 @@ type raftNode struct {
 
 	clock      leaderClock      // timestamps commands while this node is the leader
 	identity   dirIdentity      // identifies the data directory
-	programs   programRegistry  // status reports from "confman run"
-	rollouts   rolloutTable     // the groups of "confman run -rolling"; empty on a follower
-	usage      *usageLog        // reads and uses of API keys that this node has served
 	peers      *peerClient      // sends RPCs to other nodes
 	members    *membership      // reads and changes the Raft configuration
 	readIndex  *readIndex       // serves linearizable reads and bounds staleness
@@ -74,14 +70,13 @@ type raftNode struct {
 	tasks errgroup.Group
 }
 
-// newRaftNode returns a node without Raft storage or a network. startNode adds those.
+// newRaftNode returns a node without Raft storage or a network. buildNode adds those.
 func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
 	n := &raftNode{
 		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: leaderClock{log: logger},
 		queue: make(chan *queuedCommand, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
-	n.usage = newUsageLog()
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}
 	n.readIndex = &readIndex{node: n}
@@ -90,49 +85,51 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 	return n
 }
 
-// startNode starts serving peers on ln. api handles the writes that they forward. A node without
-// Raft state bootstraps or joins in the background (see bootstrapper.run) and has no leader until
-// then. After an error, nothing more is applied to the store.
-func startNode(cfg *config, st *store, files raftFiles, ln net.Listener, api http.Handler, warnings func() []string, logger *slog.Logger) (*raftNode, error) {
+// buildNode returns a node that will serve its peers on ln. Nothing runs until start is called.
+func buildNode(cfg *config, st *store, files raftFiles, ln net.Listener, logger *slog.Logger) (*raftNode, error) {
 	if err := files.checkReaches(st.applied().index); err != nil {
 		return nil, err
 	}
-	d := files.logs.disk
-	n := newRaftNode(context.Background(), cfg, st, d, logger)
+	n := newRaftNode(context.Background(), cfg, st, files.logs.disk, logger)
 	n.logs, n.snapshots = files.logs, files.snapshots
 	n.logs.applied = st.applied
 	n.logs.needsFollower = n.needsFollower
-	n.warnings = warnings
-	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
-	if err != nil {
-		return nil, err
-	}
-	if err := n.identity.open(d.dir, n.id, hasData); err != nil {
-		return nil, err
-	}
-
 	n.network = newNetwork(n.id, ln, n.peers.addresses, logger)
 	n.network.node = n
 	if err := n.network.setSecrets(cfg.secrets); err != nil {
 		return nil, err
 	}
+	return n, nil
+}
+
+// start starts serving peers. api handles the writes that they forward, and routes adds to the
+// node's own RPCs. A node without Raft state bootstraps or joins in the background (see
+// bootstrapper.run) and has no leader until then. After an error, nothing more is applied to the
+// store.
+func (n *raftNode) start(api http.Handler, routes peerRoutes) error {
+	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
+	if err != nil {
+		return err
+	}
+	if err := n.identity.open(n.disk.dir, n.id, hasData); err != nil {
+		return err
+	}
+
 	go n.network.acceptLoop()
-	go d.watchStalls()
-	go d.watchSpace()
-	n.usage.load(d.dir, logger)
-	n.startTask(func() error { return n.usage.saveEvery(n.ctx, time.Minute, d.dir, logger) })
-	n.startTask(func() error { return n.servePeers(api) })
+	go n.disk.watchStalls()
+	go n.disk.watchSpace()
+	n.startTask(func() error { return n.servePeers(api, routes) })
 
 	if hasData {
-		return n, n.startRaft()
+		return n.startRaft()
 	}
 	n.tasks.Go(func() error {
 		if err := n.startEmpty(); err != nil && n.ctx.Err() == nil {
-			d.halt(err)
+			n.disk.halt(err)
 		}
 		return nil
 	})
-	return n, nil
+	return nil
 }
 
 // startTask runs a background task that the node cannot work without. If the task fails, the node
@@ -175,7 +172,7 @@ func (n *raftNode) startRaft() error {
 	for _, task := range []func() error{
 		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.drainQueue,
 		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
-		n.revertLoop, n.rolloutLoop, n.retentionLoop, n.watchLogFile, n.compactLoop,
+		n.watchLogFile, n.compactLoop,
 	} {
 		n.startTask(task)
 	}

@@ -839,7 +839,7 @@ func (s *server) deleteNode(c *request) error {
 	if _, err := c.propose(c.newWrite(), &command{Op: opNote, Note: removed}); err != nil {
 		return err
 	}
-	n.usage.markIncomplete(time.Now()) // the node takes its summary with it
+	s.auth.usage.markIncomplete(time.Now()) // the node takes its summary with it
 	if err := n.members.change(raft.RemoveServer, m); err != nil {
 		detail := `the removal was not committed in time; run "confman status" to see the outcome`
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}

@@ -300,28 +300,31 @@ func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err 
 // peerConnKey is the context key for the *peerConn of a request that arrived on the Raft port.
 type peerConnKey struct{}
 
+// An rpcFunc implements an RPC. Its result is sent as JSON.
+type rpcFunc func(ctx context.Context, query url.Values) (any, error)
+
+// peerRoutes holds, by path, the RPCs that the rest of the server adds to those of the node.
+type peerRoutes map[string]rpcFunc
+
 // servePeers serves HTTP on the Raft port until the node stops. Forwarded writes, under /api/ and
-// /v1/, go to api. Everything else is an RPC: a GET that returns JSON, or 503 on failure.
+// /v1/, go to api. Everything else is an RPC: a GET that returns JSON, or 503 on failure. Besides
+// routes, these are:
 //
 //	/node       this node's status
 //	/revision   the read index; see readIndex.linearizableRevision
 //	/join       start replicating to the caller, if it is a member; see membership.handleJoin
 //	/keycount   the number of keys in the store
 //	/room       why a snapshot of the given size would not fit on the disk, or ""
-//	/programs   the programs on this node that use a namespace, or with /all any namespace
-//	/rollouts   the verdicts of the leader; see raftNode.listRollouts
-//	/usage      the reads and uses of API keys that this node has served; see usageQuery
-func (n *raftNode) servePeers(api http.Handler) error {
+func (n *raftNode) servePeers(api http.Handler, routes peerRoutes) error {
 	rpcs := http.NewServeMux()
 	rpcs.HandleFunc("GET /node", n.rpcHandler(n.handleNode))
 	rpcs.HandleFunc("GET /revision", n.rpcHandler(n.readIndex.handleRevision))
 	rpcs.HandleFunc("GET /join", n.rpcHandler(n.members.handleJoin))
 	rpcs.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	rpcs.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
-	rpcs.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
-	rpcs.HandleFunc("GET /programs/all", n.rpcHandler(n.programs.handleListRPC))
-	rpcs.HandleFunc("GET /rollouts", n.rpcHandler(n.handleRolloutsRPC))
-	rpcs.HandleFunc("GET /usage", n.rpcHandler(n.usage.handleRPC))
+	for path, handle := range routes {
+		rpcs.HandleFunc("GET "+path, n.rpcHandler(handle))
+	}
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		// After a secret rotation, retire old connections between requests, so that they are not
 		// cut in the middle of a forwarded write later.
@@ -367,7 +370,7 @@ func (n *raftNode) checkPeerTerm(r *http.Request) error {
 }
 
 // rpcHandler adapts an RPC implementation to HTTP.
-func (n *raftNode) rpcHandler(handle func(context.Context, url.Values) (any, error)) http.HandlerFunc {
+func (n *raftNode) rpcHandler(handle rpcFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*n.cfg.requestTimeout())
 		defer cancel()

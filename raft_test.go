@@ -344,8 +344,11 @@ func startInProcess(t *testing.T, size int, halt func(error)) (nodes []*raftNode
 		if err != nil {
 			t.Fatal(err)
 		}
-		n, err := startNode(cfg, st, files, ln, nil, nil, log)
+		n, err := buildNode(cfg, st, files, ln, log)
 		if err != nil {
+			t.Fatal(err)
+		}
+		if err := n.start(nil, nil); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { n.Close() })

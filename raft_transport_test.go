@@ -146,7 +146,7 @@ func TestRequestsAcrossRestore(t *testing.T) {
 	}
 	defer n.network.Close()
 	go n.network.acceptLoop()
-	go n.servePeers(s)
+	go n.servePeers(s, nil)
 
 	header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
 	guarded := &guardedTransport{node: n}

@@ -56,8 +56,8 @@ func (g *trackedGroup) inheritCredential(stored groupCredential) {
 }
 
 // decideLockOut decides whether a group, which the caller has locked, is locked out.
-func (n *raftNode) decideLockOut(g *trackedGroup) {
-	if auth := n.rollouts.auth.Load(); auth != nil {
+func (t *rolloutTable) decideLockOut(g *trackedGroup) {
+	if auth := t.auth.Load(); auth != nil {
 		g.noteLockOut(auth.ring.Load())
 	}
 }

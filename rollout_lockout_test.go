@@ -340,7 +340,7 @@ func TestWaitDuringUnknownExpiry(t *testing.T) {
 	w.stored.NotAfter = time.Now().Add(-time.Second)
 	w.changeLeader()
 	list := rolloutList{Known: true}
-	new(raftNode).listGroup(&list, w.group, 0, 2)
+	new(rolloutTable).listGroup(&list, w.group, 0, 2)
 	r := release{ns: "web", revision: 2}.judge(nil, nil, list)
 	if r.failure() == "" || r.isUnsuccessful() {
 		t.Errorf("got the failure %q and a rollback: %t; want only a failure", r.failure(), r.isUnsuccessful())

@@ -254,28 +254,28 @@ func TestProgramsExpire(t *testing.T) {
 			want  int
 		}{{13 * time.Second, 2}, {time.Second, 1}, {4 * time.Minute, 1}} {
 			time.Sleep(step.after)
-			if got := s.node.programs.list("app"); len(got) != step.want {
+			if got := s.programs.list("app"); len(got) != step.want {
 				t.Errorf("after %v more: %d programs, want %d: %+v", step.after, len(got), step.want, got)
 			}
 		}
 		long.stop()
 		<-long.done
-		if got := s.node.programs.list("app"); len(got) != 0 {
+		if got := s.programs.list("app"); len(got) != 0 {
 			t.Errorf("after the last disconnect: got %+v, want no programs", got)
 		}
 
 		// The node may notice that a program has exited only after its final report.
-		disconnect := s.node.programs.register("web", "ops", programReport{ID: "exits", State: stateStarting}, 1)
+		disconnect := s.programs.register("web", "ops", programReport{ID: "exits", State: stateStarting}, 1)
 		time.Sleep(time.Second)
-		s.node.programs.register("web", "ops", programReport{ID: "exits", State: stateFailed}, 1)(false)
+		s.programs.register("web", "ops", programReport{ID: "exits", State: stateFailed}, 1)(false)
 		disconnect(true)
-		if got := s.node.programs.list("web"); len(got) != 1 {
+		if got := s.programs.list("web"); len(got) != 1 {
 			t.Errorf("after a final report: got %+v, want the failure", got)
 		}
 
 		// Evicted entries no longer count against the limit.
 		<-wait("fourth", "1s").done
-		if got := s.node.programs.list("app"); len(got) != 1 || got[0].ID != "fourth" {
+		if got := s.programs.list("app"); len(got) != 1 || got[0].ID != "fourth" {
 			t.Errorf("got %+v, want only the fourth program", got)
 		}
 	})
@@ -630,7 +630,7 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 		downUntil = time.Now().Add(10 * time.Second)
 		time.AfterFunc(12*time.Second, func() {
 			p.Revision, p.Seen = 2, 2
-			s.node.programs.register("new", p.Actor, p.programReport, 1)
+			s.programs.register("new", p.Actor, p.programReport, 1)
 		})
 		if got, err := wait(2, before); err != nil || got.failure() != "" || len(got.running) != 1 {
 			t.Errorf("restarted node: got %+v, %v; want one running program", got, err)

@@ -508,7 +508,7 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 			statusOnly.HandleFunc("GET /node", to.rpcHandler(to.handleNode))
 			go http.Serve(to.network.listen(to.network.httpConns), statusOnly)
 		} else {
-			go to.servePeers(nil)
+			go to.servePeers(nil, nil)
 		}
 		receiver := openTransport(to, hclog.NewNullLogger())
 		go func() {

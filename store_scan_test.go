@@ -201,8 +201,11 @@ func TestStopInterruptsSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, err := startNode(s.cfg, s.store, files, httptest.NewUnstartedServer(nil).Listener, s, nil, s.log)
+	n, err := buildNode(s.cfg, s.store, files, httptest.NewUnstartedServer(nil).Listener, s.log)
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := n.start(s, nil); err != nil {
 		t.Fatal(err)
 	}
 	defer n.Close()
