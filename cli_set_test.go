@@ -806,7 +806,7 @@ func TestApplyCompilesRulesOnce(t *testing.T) {
 		p.differences = append(p.differences, difference{Key: key, To: &entry{Value: "https://example.com"}})
 	}
 	sets := []*ruleSet{newRuleSet("rules", rules)}
-	check := func() { p.ruleProblems(sets, new(ruleCache)) }
+	check := func() { p.ruleProblems(sets, new(ruleCompiler)) }
 	if allocs := testing.AllocsPerRun(1, check); allocs > 20*count {
 		t.Errorf("checking %d values took %v allocations", count, allocs)
 	}

@@ -342,9 +342,9 @@ func TestMaxBytesPerWrite(t *testing.T) {
 	c.waitReady()
 }
 
-// TestRuleCacheMemory checks the heap that cached rules retain. It is not parallel, because other
+// TestRuleCompilerMemory checks the heap that cached rules retain. It is not parallel, because other
 // tests would add to the heap.
-func TestRuleCacheMemory(t *testing.T) {
+func TestRuleCompilerMemory(t *testing.T) {
 	heap := func() int64 {
 		runtime.GC()
 		var stats runtime.MemStats
@@ -359,10 +359,10 @@ func TestRuleCacheMemory(t *testing.T) {
 		{"repeated class", `[\pL\pN ._-]{1,255}`, "Zoë 7", 20, 10 << 20},
 		{"many classes", strings.Repeat(`\pL`, 200), strings.Repeat("é", 200), 40, 50 << 20},
 	} {
-		var cache ruleCache
+		var compiler ruleCompiler
 		before := heap()
 		for i := range tc.rules {
-			r := cache.compile(fmt.Sprint(i, tc.text))
+			r := compiler.compile(fmt.Sprint(i, tc.text))
 			if !r.allows(fmt.Sprint(i, tc.value)) || r.allows(fmt.Sprint(i, "!")) {
 				t.Fatalf("%s: rule %d matches the wrong values", tc.name, i)
 			}
@@ -374,7 +374,7 @@ func TestRuleCacheMemory(t *testing.T) {
 				break
 			}
 		}
-		runtime.KeepAlive(&cache)
+		runtime.KeepAlive(&compiler)
 	}
 }
 

@@ -135,7 +135,7 @@ func coveringRules(sets []*ruleSet, ns string) []*ruleSet {
 
 // checkValues checks values, by key, against rule sets.
 func (s *server) checkValues(w write, values map[string]string, sets []*ruleSet) (violations, notes []string, _ error) {
-	compile := s.rules.compileWhile(func() bool { return w.checkActive() == nil })
+	compile := s.compiler.compileWhile(func() bool { return w.checkActive() == nil })
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {
 			if text, violated := set.violatedRule(key, values[key], compile); violated {
@@ -160,7 +160,7 @@ func (s *server) findInvalidRules(p *pendingWrite, isNew bool) (violations, note
 		return nil, nil, err
 	}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		invalid, doubtful := checkRuleEntry(p.cmd.NS, key, values[key], &s.rules)
+		invalid, doubtful := checkRuleEntry(p.cmd.NS, key, values[key], &s.compiler)
 		violations, notes = append(violations, invalid...), append(notes, doubtful...)
 		if err := p.checkActive(); err != nil {
 			return nil, nil, err
@@ -170,7 +170,7 @@ func (s *server) findInvalidRules(p *pendingWrite, isNew bool) (violations, note
 }
 
 // checkRuleEntry validates one key of the rule namespace ns. The notes warn about likely mistakes.
-func checkRuleEntry(ns, key, value string, cache *ruleCache) (violations, notes []string) {
+func checkRuleEntry(ns, key, value string, compiler *ruleCompiler) (violations, notes []string) {
 	if key == rulesKey {
 		targets := patterns(strings.Fields(value))
 		if len(targets) == 0 || targets.validate() != nil {
@@ -186,7 +186,7 @@ func checkRuleEntry(ns, key, value string, cache *ruleCache) (violations, notes 
 		return violations, nil
 	}
 	hint := rangeHint(value)
-	if err := cache.compile(value).err; err != nil {
+	if err := compiler.compile(value).err; err != nil {
 		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
 	} else if hint != "" {
 		notes = append(notes, fmt.Sprintf("the validation rule for %s is a regular expression; %s", truncate(key, 100), hint))
@@ -266,7 +266,7 @@ func (s *server) ruleNotes(ns string) []string {
 // large to be checked. complete is false if it could not check them all before the deadline.
 func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys, tooLarge []string, complete bool) {
 	hasTime := func() bool { return time.Now().Before(deadline) }
-	compile := s.rules.compileWhile(hasTime)
+	compile := s.compiler.compileWhile(hasTime)
 	for _, ns := range namespaces {
 		// Matching can be slow, so do it outside the transaction.
 		entries, err := inView(s.store, func(v *view) (entries []*entry) {
@@ -337,17 +337,14 @@ func (s *server) listRuleNamespaces(c *request) error {
 // maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.
 const maxCompiledBytes = 48 << 20
 
-// A ruleCache caches the rules in this node's store, and their compiled form.
+// A ruleCache caches the rules in this node's store.
 type ruleCache struct {
-	mu       sync.Mutex       // guards the fields below
-	changed  subscription     // notified when a rule namespace changes; nil until first use
-	sets     []*ruleSet       // sorted by namespace
-	compiled map[string]*rule // by source text
-	size     int              // estimated memory of compiled, in bytes
+	mu      sync.Mutex   // guards the fields below
+	changed subscription // notified when a rule namespace changes; nil until first use
+	sets    []*ruleSet   // sorted by namespace
 }
 
-// current returns all rule sets, reloading them if a rule namespace has changed. It does not
-// compile them.
+// current returns all rule sets, reloading them if a rule namespace has changed.
 func (rc *ruleCache) current(st *store) ([]*ruleSet, error) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
@@ -394,9 +391,16 @@ func findRuleSet(sets []*ruleSet, ns string) *ruleSet {
 	return sets[i]
 }
 
+// A ruleCompiler compiles rules, and caches the results. The zero value is ready to use.
+type ruleCompiler struct {
+	mu       sync.Mutex       // guards the fields below
+	compiled map[string]*rule // by source text
+	size     int              // estimated memory of compiled, in bytes
+}
+
 // compile returns the compiled form of a rule. The cache is emptied whenever it would exceed
 // maxCompiledBytes.
-func (rc *ruleCache) compile(text string) *rule {
+func (rc *ruleCompiler) compile(text string) *rule {
 	rc.mu.Lock()
 	r := rc.compiled[text]
 	rc.mu.Unlock()
@@ -419,7 +423,7 @@ func (rc *ruleCache) compile(text string) *rule {
 
 // compileWhile returns a compile for violatedRule, which may have to try thousands of rules for one
 // variable name. Once hasTime is false, every rule fails at once, and the caller must discard the result.
-func (rc *ruleCache) compileWhile(hasTime func() bool) func(text string) *rule {
+func (rc *ruleCompiler) compileWhile(hasTime func() bool) func(text string) *rule {
 	return func(text string) *rule {
 		if !hasTime() {
 			return new(rule)
@@ -568,7 +572,7 @@ type rule struct {
 	re       *regexp.Regexp // nil for a range or an invalid rule
 	steps    int            // size of re; see regexpSize
 	size     int            // upper estimate of the memory that the rule retains, in bytes
-	err      error          // why the rule is invalid; set by ruleCache.compile
+	err      error          // why the rule is invalid; set by ruleCompiler.compile
 }
 
 var (

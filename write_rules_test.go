@@ -110,10 +110,10 @@ func TestRulesOnLargeValues(t *testing.T) {
 		{[]string{"[0-9]+", literal}, number(100_000), false, true},
 		{[]string{"(invalid"}, number(100_000), true, false},
 	} {
-		var cache ruleCache
+		var compiler ruleCompiler
 		set := &ruleSet{byName: map[string][]string{"K": tt.rules}}
-		_, violated := set.violatedRule("K", tt.value, cache.compile)
-		note := set.uncheckedNote("K", tt.value, cache.compile)
+		_, violated := set.violatedRule("K", tt.value, compiler.compile)
+		note := set.uncheckedNote("K", tt.value, compiler.compile)
 		if violated != tt.violated || (note != "") != tt.unchecked {
 			t.Errorf("%.20q with %d bytes: got violated %t and note %q, want %t and %t",
 				tt.rules, len(tt.value), violated, note, tt.violated, tt.unchecked)
@@ -236,7 +236,7 @@ func TestRuleCacheFollowsState(t *testing.T) {
 	expect("r[a b-*] 2 ")
 	w.apply(setCommand("r", "B", "y"), setCommand("a", "A", "6"))
 	expect("r[a b-*] 2 ")
-	if text, violated := findRuleSet(cache.sets, "r").violatedRule("b", "x", cache.compile); text != "y" || !violated {
+	if text, violated := findRuleSet(cache.sets, "r").violatedRule("b", "x", new(ruleCompiler).compile); text != "y" || !violated {
 		t.Errorf("got violated rule %q, want y", text)
 	}
 	w.apply(setCommand("s", "C", "z"), setCommand("s", rulesKey, "a"), deleteCommand("r", "A"))
@@ -258,23 +258,23 @@ func TestRuleCacheFollowsState(t *testing.T) {
 	expect("t[d] 0 ")
 }
 
-// TestRuleCacheMemoryLimit checks that a rule is compiled only once, and that the cache is bounded.
-func TestRuleCacheMemoryLimit(t *testing.T) {
+// TestRuleCompilerMemoryLimit checks that a rule is compiled only once, and that the cache is bounded.
+func TestRuleCompilerMemoryLimit(t *testing.T) {
 	t.Parallel()
-	var cache ruleCache
-	if first := cache.compile("debug|info"); cache.compile("debug|info") != first {
+	var compiler ruleCompiler
+	if first := compiler.compile("debug|info"); compiler.compile("debug|info") != first {
 		t.Error("a rule was compiled twice")
 	}
 	const many = 300
 	for i := range many {
-		if r := cache.compile(fmt.Sprintf("%da{1000}b{1000}", i)); r.re == nil {
+		if r := compiler.compile(fmt.Sprintf("%da{1000}b{1000}", i)); r.re == nil {
 			t.Fatal("the expression is too large for this test")
 		}
-		if cache.size > maxCompiledBytes {
-			t.Fatalf("after %d large rules: got %d bytes cached, want at most %d", i, cache.size, maxCompiledBytes)
+		if compiler.size > maxCompiledBytes {
+			t.Fatalf("after %d large rules: got %d bytes cached, want at most %d", i, compiler.size, maxCompiledBytes)
 		}
 	}
-	if len(cache.compiled) >= many {
+	if len(compiler.compiled) >= many {
 		t.Errorf("all %d large rules are cached, want some evicted", many)
 	}
 }
@@ -446,7 +446,7 @@ func TestRulesCoverEverySpelling(t *testing.T) {
 		deliveries = append(deliveries, d)
 	}
 
-	var cache ruleCache
+	var compiler ruleCompiler
 	overrides := 0
 	for range rounds(300, 20_000) {
 		var levels []string
@@ -462,7 +462,7 @@ func TestRulesCoverEverySpelling(t *testing.T) {
 			}
 		}
 		set := newRuleSet("rules", typedValues(rulesKey+" = *", rule+" = good"))
-		_, isRefused := set.violatedRule(later, "bad", cache.compile)
+		_, isRefused := set.violatedRule(later, "bad", compiler.compile)
 
 		for _, d := range deliveries {
 			c := apiClient{delivery: d}
