@@ -45,16 +45,6 @@ const (
 	jwksMinInterval = 10 * time.Second
 )
 
-// jwtAlgorithms are the accepted signature algorithms. HMAC is excluded, because a public key could
-// be mistaken for the shared secret.
-var jwtAlgorithms = []jose.SignatureAlgorithm{
-	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512,
-	jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
-}
-
-// isJWT reports whether a credential looks like a JWT.
-func isJWT(s string) bool { return strings.HasPrefix(s, "ey") && strings.Count(s, ".") == 2 }
-
 // An issuerSet holds the configured JWT issuers. A reload replaces the whole set.
 type issuerSet struct {
 	clusterURL string // the audience that tokens must have
@@ -225,16 +215,6 @@ func (s *issuerSet) refreshDue() {
 	}
 }
 
-// tokenClaims holds a JWT's claims as raw JSON, by name.
-type tokenClaims map[string]jsontext.Value
-
-func parseTokenClaims(payload []byte) (claims tokenClaims, err error) {
-	if json.Unmarshal(payload, &claims) != nil || claims == nil {
-		return nil, errUnauthorized.errorf("token payload is not a JSON object")
-	}
-	return claims, nil
-}
-
 // checkTimes validates the exp and nbf claims and returns the token's expiry.
 func (c tokenClaims) checkTimes(now time.Time) (expiry time.Time, err error) {
 	timeClaim := func(name string) time.Time {
@@ -269,38 +249,6 @@ func (c tokenClaims) match(required requiredClaims) bool {
 		}
 	}
 	return true
-}
-
-// values returns a claim as strings: a scalar, the elements of an array, or nil. Numbers keep their
-// original spelling. A name such as /realm_access/roles is a path through nested objects.
-func (c tokenClaims) values(name string) (values []string) {
-	value := c[name]
-	if path, isPath := strings.CutPrefix(name, "/"); isPath && value == nil {
-		for field := range strings.SplitSeq(path, "/") {
-			value = c[field]
-			c = nil
-			json.Unmarshal(value, &c) // c stays nil unless value is an object
-		}
-	}
-	var items []jsontext.Value
-	if json.Unmarshal(value, &items) != nil {
-		items = []jsontext.Value{value}
-	}
-	for _, item := range items {
-		switch item.Kind() {
-		case '"', '0', 't', 'f':
-			values = append(values, jsonValueText(item))
-		}
-	}
-	return values
-}
-
-// value returns a single-valued claim, or "".
-func (c tokenClaims) value(name string) string {
-	if values := c.values(name); len(values) == 1 {
-		return values[0]
-	}
-	return ""
 }
 
 func (c tokenClaims) hasVerifiedEmail() bool { return c.value("email_verified") == "true" }
@@ -614,8 +562,6 @@ func (i *tokenIssuer) setJWKS(set *jwkSet) {
 	}
 }
 
-func (i issuerConfig) hasJWKSFile() bool { return i.PublicKeys != "" && !isHTTPURL(i.PublicKeys) }
-
 // checkJWKSFile validates PublicKeys if it names a file. URLs are not checked, because an issuer
 // may be temporarily down.
 func (i issuerConfig) checkJWKSFile() error {
@@ -755,118 +701,10 @@ func (e *statusError) Error() string {
 	return fmt.Sprintf("%s returned %d %s", e.url, e.status, http.StatusText(e.status))
 }
 
-// An issuerConfig is a trusted JWT issuer in the configuration file, such as a CI system, a
-// Kubernetes cluster or an identity provider.
-type issuerConfig struct {
-	Name       string         `json:"Name"`
-	Url        string         `json:"Url"`        // the iss claim of its tokens
-	PublicKeys string         `json:"PublicKeys"` // JWKS file or URL; defaults to OIDC discovery
-	Claims     requiredClaims `json:"Claims"`     // required in all of its tokens
-	Actor      string         `json:"Actor"`      // claim that names users; defaults to email
-	TrustEmail bool           `json:"TrustEmail"` // accept email addresses regardless of email_verified
-
-	// Setting ClientId enables SSO logins. See auth_oidc.go.
-	ClientId     string   `json:"ClientId"`
-	ClientSecret string   `json:"ClientSecret"` // empty for a public client
-	Scopes       []string `json:"Scopes"`       // in addition to openid, profile and email
-	Lasts        string   `json:"Lasts"`        // login lifetime; defaults to defaultLoginTTL
-}
-
 // matchesIssuer reports whether an iss claim names this issuer. Google may omit the scheme.
 func (i issuerConfig) matchesIssuer(iss string) bool {
 	if iss == "accounts.google.com" && sameURL(i.Url, "https://"+iss) {
 		return true
 	}
 	return sameURL(i.Url, iss)
-}
-
-// multiTenantIssuers lists issuers from which anyone can get a token, each with an example of a
-// claim that restricts it to one tenant.
-var multiTenantIssuers = map[string]string{
-	"https://token.actions.githubusercontent.com": `{"repository_owner_id": "1234"}`,
-	"https://gitlab.com":                          `{"namespace_id": "1234"}`,
-	"https://accounts.google.com":                 `{"hd": "acme.com"}`,
-	"https://agent.buildkite.com":                 `{"organization_slug": "acme"}`,
-	"https://app.terraform.io":                    `{"terraform_organization_name": "acme"}`,
-}
-
-// validateIssuers returns the first problem with Auth.Url or Auth.Issuers.
-func (c *config) validateIssuers() error {
-	isBaseURL := func(s string) bool { return isHTTPURL(s) && !strings.ContainsAny(s, "?#") }
-	if c.Auth.Url != "" && !isBaseURL(c.Auth.Url) {
-		return fmt.Errorf("Auth.Url: %q is not a valid cluster URL, such as https://confman.example.com", c.Auth.Url)
-	}
-	if len(c.Auth.Issuers) > 0 && c.Auth.Url == "" {
-		return errors.New("Auth.Url: missing; set it to the cluster's public URL, which tokens must have as their audience")
-	}
-	for i, issuer := range c.Auth.Issuers {
-		if err := issuer.validate(fmt.Sprintf("Auth.Issuers[%d]", i), c.Auth.Issuers[:i]); err != nil {
-			return err
-		}
-		// The secret lets one node continue a login that another node started.
-		if issuer.ClientId != "" && !c.hasSecret() {
-			return fmt.Errorf(`Auth.Issuers[%d].ClientId: SSO requires Cluster.Secret; generate one with "confman -keygen secret"`, i)
-		}
-	}
-	return nil
-}
-
-// validate returns the first problem with the issuer, which is at path in the configuration file.
-// earlier holds the issuers listed before it.
-func (i issuerConfig) validate(path string, earlier []issuerConfig) error {
-	if !validNodeID.MatchString(i.Name) {
-		return fmt.Errorf("%s.Name: %q must match %s", path, i.Name, validNodeID)
-	}
-	for _, o := range earlier {
-		if strings.EqualFold(o.Name, i.Name) { // also a file name, and file systems may ignore case
-			return fmt.Errorf("%s.Name: duplicate issuer %s", path, o.Name)
-		}
-	}
-	if i.Url == "" {
-		return fmt.Errorf("%s.Url: missing; set it to the iss claim of the issuer's tokens", path)
-	}
-	if i.PublicKeys == "" && !isHTTPURL(i.Url) {
-		return fmt.Errorf("%s.Url: %q is not an HTTP URL, so OIDC discovery cannot work; set PublicKeys", path, i.Url)
-	}
-	if err := i.validateLogin(path); err != nil {
-		return err
-	}
-	for _, name := range slices.Sorted(maps.Keys(i.Claims)) {
-		value := i.Claims[name]
-		isIncomplete := name == "" || value == ""
-		if isIncomplete || strings.Contains(value, "*") {
-			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value without wildcards", path, name, value)
-		}
-	}
-	for issuerURL, example := range multiTenantIssuers {
-		if sameURL(issuerURL, i.Url) && len(i.Claims) == 0 {
-			return fmt.Errorf("%s.Claims: missing; anyone can get a token from %s, so require a claim such as %s", path, i.Url, example)
-		}
-	}
-	return nil
-}
-
-func isHTTPURL(s string) bool {
-	u, err := url.Parse(s)
-	if err != nil || u.Host == "" {
-		return false
-	}
-	return u.Scheme == "https" || u.Scheme == "http"
-}
-
-// sameURL reports whether two URLs are equal, ignoring case, trailing slashes and default ports.
-func sameURL(a, b string) bool { return canonicalURL(a) == canonicalURL(b) }
-
-func canonicalURL(s string) string {
-	s = strings.TrimRight(strings.ToLower(s), "/")
-	u, err := url.Parse(s)
-	if err != nil {
-		return s
-	}
-	defaultPorts := map[string]string{"https": "443", "http": "80"}
-	if u.Port() == "" || u.Port() != defaultPorts[u.Scheme] {
-		return s
-	}
-	u.Host = strings.TrimSuffix(u.Host, ":"+u.Port())
-	return u.String()
 }

@@ -38,10 +38,6 @@ import (
 const (
 	callbackPath = "/login/callback"
 
-	// loginCodePrefix distinguishes a login code from an API key. A code ends with "@" and the
-	// cluster's URL, so that "confman login" does not send it anywhere else.
-	loginCodePrefix = "login_"
-
 	// oauthStateTTL is how long a user has to sign in at the identity provider.
 	oauthStateTTL = 10 * time.Minute
 	// loginCodeTTL is how long a login code can be redeemed.
@@ -566,28 +562,6 @@ func (c tokenClaims) mergeUserinfo(userinfo tokenClaims) {
 // because some providers report it as the user typed it.
 func (c tokenClaims) userName(i issuerConfig) string {
 	return lowerASCII(c.value(cmp.Or(i.Actor, "email")))
-}
-
-const defaultLoginTTL = "12h"
-
-// loginTTL returns the lifetime of a login. The result is negative if Lasts is invalid.
-func (i issuerConfig) loginTTL() time.Duration {
-	return time.Duration(parseAPIDuration(cmp.Or(i.Lasts, defaultLoginTTL))) * time.Second
-}
-
-// validateLogin is the part of validate that checks the SSO settings.
-func (i issuerConfig) validateLogin(path string) error {
-	hasLoginSettings := i.ClientSecret != "" || i.Scopes != nil || i.Lasts != ""
-	if i.ClientId == "" && hasLoginSettings {
-		return fmt.Errorf("%s.ClientId: missing; ClientSecret, Scopes and Lasts require it", path)
-	}
-	if i.ClientId != "" && !isHTTPURL(i.Url) {
-		return fmt.Errorf("%s.Url: %q is not an HTTP URL, which SSO requires", path, i.Url)
-	}
-	if ttl := i.loginTTL(); ttl < time.Minute || ttl > 30*24*time.Hour {
-		return fmt.Errorf("%s.Lasts: %q must be a duration from 1m to 30d, such as 12h", path, i.Lasts)
-	}
-	return nil
 }
 
 // redirectURL returns the OAuth redirect URL, which must be registered with the identity provider.

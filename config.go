@@ -632,26 +632,6 @@ func (c *config) validateRanges() error {
 	return nil
 }
 
-func (c *config) validateAPIKeys() error {
-	isAlone := len(c.Cluster.Nodes) == 1 && isLoopback(c.self().Address)
-	c.generatesAdminKey = isAlone && len(c.Auth.ApiKeys) == 0
-	if len(c.Auth.ApiKeys) == 0 && !c.generatesAdminKey {
-		return errors.New("Auth.ApiKeys: missing; add at least one API key")
-	}
-	seen := map[string]int{} // digest to index
-	for i, k := range c.Auth.ApiKeys {
-		if err := k.validate(fmt.Sprintf("Auth.ApiKeys[%d]", i)); err != nil {
-			return err
-		}
-		digest := k.apiKey().Digest
-		if first, ok := seen[digest]; ok {
-			return fmt.Errorf("Auth.ApiKeys[%d].Key: duplicate of Auth.ApiKeys[%d]", i, first)
-		}
-		seen[digest] = i
-	}
-	return nil
-}
-
 // validate checks n, and that it shares neither its ID nor a port with one of others. The error
 // starts with the invalid field.
 func (n nodeConfig) validate(others []nodeConfig) error {

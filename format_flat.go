@@ -237,3 +237,30 @@ func parseConsulExport(ns, text string) (f importFile, err error) {
 	}
 	return f, nil
 }
+
+// marshalMap returns values as a line with one JSON object, in the form that PATCH accepts.
+func marshalMap(values map[string]typedValue) []byte {
+	object := []byte("{")
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		if len(object) > 1 {
+			object = append(object, ',')
+		}
+		name, _ := json.Marshal(key) // cannot fail: it is valid UTF-8
+		object = append(append(append(object, name...), ':'), jsonValue(values[key])...)
+	}
+	return append(object, "}\n"...)
+}
+
+// jsonValue encodes a value for marshalMap: verbatim if PATCH would restore the same value and
+// type from it, and as a string otherwise.
+func jsonValue(e typedValue) jsontext.Value {
+	text := jsontext.Value(e.Value)
+	typeMatches := e.Type != "string" && e.Type == inferType(text.Kind())
+	roundTrips := typeMatches && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
+	// The enclosing object adds one level of nesting.
+	if roundTrips && findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
+		return text
+	}
+	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
+	return quoted
+}

@@ -84,6 +84,28 @@ func (x *envNameIndex) collisionError(name string) error {
 		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
 }
 
+// variableNames returns the variable name of a key, and those of its spellings for .NET.
+func variableNames(key string) []string {
+	return slices.Compact([]string{envName(key), envName(nestedKey(key)), envName(dotnetKey(key))})
+}
+
+// A variableIndex holds keys by their variable name.
+type variableIndex map[string][]string
+
+func (x variableIndex) add(key string) { x[envName(key)] = append(x[envName(key)], key) }
+
+// find returns the keys that are the same variable as key.
+func (x variableIndex) find(key string) (found []string) {
+	for i, name := range variableNames(key) {
+		for _, other := range x[name] {
+			if i == 0 || isDotnetTwin(key, other) {
+				found = append(found, other)
+			}
+		}
+	}
+	return found
+}
+
 // A keySet indexes the keys of a namespace, both as stored and by environment variable name.
 type keySet struct {
 	exists map[string]bool

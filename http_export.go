@@ -8,15 +8,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"net/http"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"sync"
 
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 	"golang.org/x/sync/semaphore"
 )
 
@@ -47,33 +43,6 @@ func (s *server) exportFile(c *request) error {
 		}
 		return limit.render(format, values)
 	})
-}
-
-// marshalMap returns values as a line with one JSON object, in the form that PATCH accepts.
-func marshalMap(values map[string]typedValue) []byte {
-	object := []byte("{")
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if len(object) > 1 {
-			object = append(object, ',')
-		}
-		name, _ := json.Marshal(key) // cannot fail: it is valid UTF-8
-		object = append(append(append(object, name...), ':'), jsonValue(values[key])...)
-	}
-	return append(object, "}\n"...)
-}
-
-// jsonValue encodes a value for marshalMap: verbatim if PATCH would restore the same value and
-// type from it, and as a string otherwise.
-func jsonValue(e typedValue) jsontext.Value {
-	text := jsontext.Value(e.Value)
-	typeMatches := e.Type != "string" && e.Type == inferType(text.Kind())
-	roundTrips := typeMatches && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
-	// The enclosing object adds one level of nesting.
-	if roundTrips && findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
-		return text
-	}
-	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
-	return quoted
 }
 
 // A documentGate bounds the memory of large documents. Small ones never wait for it.

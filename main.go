@@ -43,7 +43,6 @@ import (
 	"path/filepath"
 	"reflect"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -559,39 +558,6 @@ func listen(host string, port int) (net.Listener, error) {
 		return nil, fmt.Errorf("%w; %s", err, advicePortInUse)
 	}
 	return ln, err
-}
-
-// version returns the module version that the go command derived from the tag or commit, or "devel"
-// if there is none. The result includes the commit if it is known.
-func version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "devel"
-	}
-	v := info.Main.Version
-	if v == "" || v == "(devel)" {
-		return "devel"
-	}
-
-	for _, s := range info.Settings {
-		commit := fmt.Sprintf("%.12s", s.Value)
-		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // only a pseudo-version includes it
-			v += "+" + commit
-		}
-	}
-	return v
-}
-
-// programName returns the shell command that runs this program again. Under "go run", os.Args[0] is
-// a temporary file.
-func programName() string {
-	if strings.Contains(filepath.ToSlash(os.Args[0]), "/go-build") {
-		return "go run ."
-	}
-	if isWindows { // its shells do not run a name in single quotes
-		return os.Args[0]
-	}
-	return shellQuote(os.Args[0])
 }
 
 // reload handles SIGHUP. It reads the configuration file again and applies all of reloadableFields,

@@ -478,7 +478,7 @@ func TestReleaseTag(t *testing.T) {
 	t.Parallel()
 	source := "package main\nimport (`fmt`; `runtime/debug`; `strings`)\n" +
 		"func main() { fmt.Println(`confman`, version()) }\n" +
-		found(text(t, "main.go"), `(?ms)^(func version\(\).*?^})`)[0]
+		found(text(t, "os.go"), `(?ms)^(func version\(\).*?^})`)[0]
 	const script = `set -e
 		mkdir deploy
 		cp "$1"/{go.mod,go.sum,LICENSE} .

@@ -10,8 +10,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"slices"
+	"strings"
 )
 
 const isWindows = runtime.GOOS == "windows"
@@ -34,4 +37,37 @@ var containerMarkers = []string{"/.dockerenv", "/run/.containerenv"}
 // inContainer reports whether the process runs in a container, where files may be ephemeral.
 func inContainer() bool {
 	return slices.ContainsFunc(containerMarkers, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+}
+
+// version returns the module version that the go command derived from the tag or commit, or "devel"
+// if there is none. The result includes the commit if it is known.
+func version() string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return "devel"
+	}
+	v := info.Main.Version
+	if v == "" || v == "(devel)" {
+		return "devel"
+	}
+
+	for _, s := range info.Settings {
+		commit := fmt.Sprintf("%.12s", s.Value)
+		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // only a pseudo-version includes it
+			v += "+" + commit
+		}
+	}
+	return v
+}
+
+// programName returns the shell command that runs this program again. Under "go run", os.Args[0] is
+// a temporary file.
+func programName() string {
+	if strings.Contains(filepath.ToSlash(os.Args[0]), "/go-build") {
+		return "go run ."
+	}
+	if isWindows { // its shells do not run a name in single quotes
+		return os.Args[0]
+	}
+	return shellQuote(os.Args[0])
 }

@@ -311,6 +311,16 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
+// isDirLocked reports whether a running node is using the data directory.
+func isDirLocked(dir string) bool {
+	f, err := os.Open(filepath.Join(dir, "lock"))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
+}
+
 // isReplaced reports whether path no longer leads to an open file, which original describes.
 func isReplaced(path string, original fs.FileInfo) bool {
 	current, err := os.Stat(path)

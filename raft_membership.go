@@ -219,8 +219,6 @@ func (ms *membership) lag() map[string]int64 {
 	return lag
 }
 
-func (r nodeRow) isReachable() bool { return r.Role != "unreachable" }
-
 // evidentProblems returns the problems that follow from the row's other fields. It is never nil.
 func (r nodeRow) evidentProblems(maxStalenessMs int64) []string {
 	switch {
@@ -559,12 +557,6 @@ func (ms *membership) admit(ctx context.Context, caller member, identity string)
 	}
 	return true, ms.change(raft.AddNonvoter, caller)
 }
-
-// Actions of the membership events. The audit log is the only record that a node was removed.
-const (
-	actionNodeAdd    = "node.add"
-	actionNodeRemove = "node.remove"
-)
 
 // A removalStatus records when a node was removed according to the audit log up to a revision.
 type removalStatus struct {

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"log/slog"
 	"maps"
 	"net"
@@ -86,32 +85,6 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err erro
 		return errors.New(string(bytes.TrimSpace(body)))
 	}
 	return json.Unmarshal(body, out)
-}
-
-// A fanOutResult is the outcome of one call made by fanOut.
-type fanOutResult[T any] struct {
-	target string
-	value  T
-	err    error
-}
-
-// fanOut calls f for all targets concurrently and yields the results as they arrive. If the caller
-// stops early, the remaining calls finish in the background.
-func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[fanOutResult[T]] {
-	return func(yield func(fanOutResult[T]) bool) {
-		results := make(chan fanOutResult[T], len(targets))
-		for _, target := range targets {
-			go func() {
-				value, err := f(target)
-				results <- fanOutResult[T]{target, value, err}
-			}()
-		}
-		for range targets {
-			if !yield(<-results) {
-				return
-			}
-		}
-	}
 }
 
 // queryPeers sends an RPC to every other member, and returns the responses. unread lists the nodes

@@ -3,34 +3,7 @@
 
 package main
 
-import (
-	"cmp"
-	"slices"
-	"time"
-)
-
-// revisions identify settings. They hold the revision of each layer, or 0 for one that is deleted
-// or pinned to the past. A restore can lower them, so decisions compare them only for equality.
-type revisions []uint64
-
-func (r revisions) is(other revisions) bool { return r != nil && slices.Equal(r, other) }
-
-// at returns the revision of a layer, or 0 if r is nil.
-func (r revisions) at(layer int) uint64 {
-	if r == nil {
-		return 0
-	}
-	return r[layer]
-}
-
-// or returns a copy of r that takes each 0 from other.
-func (r revisions) or(other revisions) revisions {
-	merged := slices.Clone(r)
-	for i := range merged {
-		merged[i] = cmp.Or(merged[i], other.at(i))
-	}
-	return merged
-}
+import "time"
 
 // A groupRecord is the state of a group that check-ins cannot rebuild. Only the leader writes it,
 // and rollout_store.go keeps it for the next one. Its times are in Unix milliseconds.
@@ -162,22 +135,6 @@ func (r *groupRecord) forgetCulprit() {
 
 // hasBlamelessLoss reports whether the only losses are those of pauseWithoutBlame.
 func (r *groupRecord) hasBlamelessLoss() bool { return r.Losses > 0 && r.Culprit == nil }
-
-// A rolloutFailure describes a rejection or a loss.
-type rolloutFailure struct {
-	Rejected revisions `json:"rejected,omitzero"` // the rejected Target; nil for a first loss
-	Passed   revisions `json:"passed,omitzero"`   // Good at the time of the rejection
-	ID       string    `json:"id,omitzero"`       // the instance that failed
-	Reason   string    `json:"reason"`
-	Details  []string  `json:"details,omitzero"`
-
-	RollbackDue  bool      `json:"rollbackDue,omitzero"`
-	ReadOnly     []int     `json:"readOnly,omitzero"` // changed layers where it lacks the role app
-	IsBegun      bool      `json:"begun,omitzero"`    // the rollback has begun, and must finish
-	Spared       []int     `json:"spared,omitzero"`   // layers not rolled back; see chooseSpared
-	RolledBackIn revisions `json:"rolledBackIn,omitzero"`
-	Kept         string    `json:"kept,omitzero"` // why the change was not rolled back
-}
 
 // A memberState is where a member stands with Target; see the table in rollout.go. Each is one bit,
 // so that states can be combined into a set. Turns are offered in this order.

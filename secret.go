@@ -53,12 +53,21 @@ func isEncrypted(value string) bool {
 	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), secretHeader)
 }
 
+func (ch change) isSecret() bool { return ch.Value != nil && isEncrypted(*ch.Value) }
+
 // redact returns value, or redactedValue if it is a secret.
 func redact(value string) string {
 	if isEncrypted(value) {
 		return redactedValue
 	}
 	return value
+}
+
+// restoreAsSecretAdvice explains how to give a secret the plaintext value that key had in the past.
+func restoreAsSecretAdvice(past reference, key, secret string) string {
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s", `+
+		"and then rotate it, because every reader can see that value",
+		past, shellArgs(key), past.ns, shellArgs(secret))
 }
 
 // parseRecipients parses the value of AGE_RECIPIENTS. Errors never quote the input, which may be a

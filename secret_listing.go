@@ -249,25 +249,6 @@ func (c *request) restoredSecretNotes(v *view, source reference, changes []chang
 	return notes
 }
 
-// describeAccess lists the public keys that satisfy a condition, and counts the unknown ones.
-func describeAccess(all []access, selected func(access) bool) string {
-	var names []string
-	unknown := 0
-	for _, a := range all {
-		if selected(a) && a.Abbreviation == "" {
-			unknown++
-		} else if selected(a) {
-			names = append(names, a.String())
-		}
-	}
-	if unknown == 1 {
-		names = append(names, "an unknown public key")
-	} else if unknown > 1 {
-		names = append(names, fmt.Sprintf("a group of %d unknown public keys", unknown))
-	}
-	return joinKeys(names)
-}
-
 // describeProposedSecrets returns what the headers of a proposal's secrets reveal, and which
 // validation rules they skip. An author who cannot decrypt a secret cannot alter its header either,
 // so a ciphertext from the history or from another key keeps its label.
@@ -532,9 +513,4 @@ func (s *server) noteClearedRotations(p *pendingWrite) error {
 func (a audience) mustRotate(l label) bool {
 	_, findings := a.check(l)
 	return secretStatus{Findings: findings}.has(codeRotate)
-}
-
-func rotationClearedNote(keys []string) string {
-	return fmt.Sprintf("this clears any mark for rotation of %s without comparing the values; make sure that the new value differs",
-		truncate(joinKeys(keys), 500))
 }

@@ -15,28 +15,6 @@ import (
 	"sync"
 )
 
-// variableNames returns the variable name of a key, and those of its spellings for .NET.
-func variableNames(key string) []string {
-	return slices.Compact([]string{envName(key), envName(nestedKey(key)), envName(dotnetKey(key))})
-}
-
-// A variableIndex holds keys by their variable name.
-type variableIndex map[string][]string
-
-func (x variableIndex) add(key string) { x[envName(key)] = append(x[envName(key)], key) }
-
-// find returns the keys that are the same variable as key.
-func (x variableIndex) find(key string) (found []string) {
-	for i, name := range variableNames(key) {
-		for _, other := range x[name] {
-			if i == 0 || isDotnetTwin(key, other) {
-				found = append(found, other)
-			}
-		}
-	}
-	return found
-}
-
 func (ch change) isPlaintext() bool { return ch.Value != nil && !isEncrypted(*ch.Value) }
 
 // plaintextForSecrets returns, for each of changes that gives a plaintext value to a variable that is
@@ -178,13 +156,6 @@ func (v *view) skipDeclassified(past reference, changes []change, extras *respon
 		deletesSameVariable := ch.Value == nil && variables.find(ch.Key) != nil
 		return deletesSameVariable && isEncrypted(v.valueOrEmpty(past.ns, ch.Key))
 	})
-}
-
-// restoreAsSecretAdvice explains how to give a secret the plaintext value that key had in the past.
-func restoreAsSecretAdvice(past reference, key, secret string) string {
-	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s", `+
-		"and then rotate it, because every reader can see that value",
-		past, shellArgs(key), past.ns, shellArgs(secret))
 }
 
 // endedSecrets locates the events that deleted a secret or replaced it with plaintext. No stored

@@ -85,6 +85,9 @@ const maxRecipients = 1000
 // isKeyList reports whether a setting holds public keys.
 func isKeyList(ns, key string) bool { return key == recipientsKey || ns == namesNamespace }
 
+// decidesRecipients reports whether a key of confman.names is a rule or "always".
+func decidesRecipients(key string) bool { return key == alwaysRecipient || isSharingRule(key) }
+
 // publicKeysIn returns the public keys in a value of the audit log. A redacted value has none.
 func publicKeysIn(value *string) []string {
 	if value == nil || *value == redactionPlaceholder {
@@ -262,6 +265,25 @@ func (a access) String() string {
 	return a.Abbreviation
 }
 
+// describeAccess lists the public keys that satisfy a condition, and counts the unknown ones.
+func describeAccess(all []access, selected func(access) bool) string {
+	var names []string
+	unknown := 0
+	for _, a := range all {
+		if selected(a) && a.Abbreviation == "" {
+			unknown++
+		} else if selected(a) {
+			names = append(names, a.String())
+		}
+	}
+	if unknown == 1 {
+		names = append(names, "an unknown public key")
+	} else if unknown > 1 {
+		names = append(names, fmt.Sprintf("a group of %d unknown public keys", unknown))
+	}
+	return joinKeys(names)
+}
+
 // Codes of findings.
 const (
 	codeCannotDecrypt    stableCode = "cannot-decrypt"
@@ -281,6 +303,11 @@ const (
 
 // rotateAdvice starts the text of a finding with codeRotate.
 const rotateAdvice = "rotate: "
+
+func rotationClearedNote(keys []string) string {
+	return fmt.Sprintf("this clears any mark for rotation of %s without comparing the values; make sure that the new value differs",
+		truncate(joinKeys(keys), 500))
+}
 
 // A keyOwner is what a caller may know about the public key with a fingerprint.
 type keyOwner struct {

@@ -298,16 +298,6 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// isDirLocked reports whether a running node is using the data directory.
-func isDirLocked(dir string) bool {
-	f, err := os.Open(filepath.Join(dir, "lock"))
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
-}
-
 // describeLockHolder describes the process named in a lock file. It omits a PID from another PID
 // namespace, which would be misleading here.
 func describeLockHolder(contents string) string {

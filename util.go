@@ -147,6 +147,32 @@ func collect[T any](seq iter.Seq2[T, error]) (all []T, err error) {
 	return all, nil
 }
 
+// A fanOutResult is the outcome of one call made by fanOut.
+type fanOutResult[T any] struct {
+	target string
+	value  T
+	err    error
+}
+
+// fanOut calls f for all targets concurrently and yields the results as they arrive. If the caller
+// stops early, the remaining calls finish in the background.
+func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[fanOutResult[T]] {
+	return func(yield func(fanOutResult[T]) bool) {
+		results := make(chan fanOutResult[T], len(targets))
+		for _, target := range targets {
+			go func() {
+				value, err := f(target)
+				results <- fanOutResult[T]{target, value, err}
+			}()
+		}
+		for range targets {
+			if !yield(<-results) {
+				return
+			}
+		}
+	}
+}
+
 // sleepContext sleeps for d. It returns false if ctx is done first.
 func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {

@@ -1,35 +1,17 @@
-// This file implements value validation. In a namespace that has the key RULES_FOR, every other key
-// is a rule for the values of that key in other namespaces:
-//
-//	RULES_FOR='shop-* web'   the namespaces that the rules apply to
-//	DB_POOL=1..100           a number from 1 to 100
-//	LOG_LEVEL='debug|info'   a regular expression for the whole value
-//
-// The leader checks a change against its current rules before proposing it. The state machine never
-// evaluates rules, so no expression can make nodes diverge.
-//
-// Matching takes time proportional to the size of the expression times the size of the value. That
-// product is bounded, so a slow expression cannot block other requests.
+// This file enforces validation rules, which format_rules.go defines. The leader checks a change
+// against its current rules before proposing it. The state machine never evaluates rules, so no
+// expression can make nodes diverge.
 
 package main
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"maps"
-	"math"
-	"math/big"
-	"regexp"
-	"regexp/syntax"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 )
-
-// maxViolations limits how many violations an error lists.
-const maxViolations = 50
 
 // checkRules rejects a write if a value violates a rule, a new rule is invalid, or the caller may
 // not change the rules. The notes warn about likely mistakes in rules, and about unchecked values.
@@ -92,14 +74,6 @@ func (s *server) checkRules(p *pendingWrite) error {
 		return nil
 	}
 	return errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
-}
-
-// limitMessages replaces the messages after the first maxViolations with their number.
-func limitMessages(messages []string) []string {
-	if more := len(messages) - maxViolations; more > 0 {
-		return append(messages[:maxViolations], fmt.Sprintf("and %d more", more))
-	}
-	return messages
 }
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
@@ -167,31 +141,6 @@ func (s *server) findInvalidRules(p *pendingWrite, isNew bool) (violations, note
 		}
 	}
 	return violations, notes, nil
-}
-
-// checkRuleEntry validates one key of the rule namespace ns. The notes warn about likely mistakes.
-func checkRuleEntry(ns, key, value string, compiler *ruleCompiler) (violations, notes []string) {
-	if key == rulesKey {
-		targets := patterns(strings.Fields(value))
-		if len(targets) == 0 || targets.validate() != nil {
-			violations = append(violations,
-				rulesKey+" must be a space-separated list of namespaces or patterns such as shop-*")
-		}
-		if slices.Contains(targets, ns) {
-			violations = append(violations,
-				rulesKey+" must not name "+ns+" itself, because its keys are validation rules")
-		}
-	}
-	if !isRule(key) {
-		return violations, nil
-	}
-	hint := rangeHint(value)
-	if err := compiler.compile(value).err; err != nil {
-		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
-	} else if hint != "" {
-		notes = append(notes, fmt.Sprintf("the validation rule for %s is a regular expression; %s", truncate(key, 100), hint))
-	}
-	return violations, notes
 }
 
 // newValues returns the values that cmd changes, by key. With all, it includes the namespace's
@@ -334,9 +283,6 @@ func (s *server) listRuleNamespaces(c *request) error {
 	})
 }
 
-// maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.
-const maxCompiledBytes = 48 << 20
-
 // A ruleCache caches the rules in this node's store.
 type ruleCache struct {
 	mu      sync.Mutex   // guards the fields below
@@ -391,36 +337,6 @@ func findRuleSet(sets []*ruleSet, ns string) *ruleSet {
 	return sets[i]
 }
 
-// A ruleCompiler compiles rules, and caches the results. The zero value is ready to use.
-type ruleCompiler struct {
-	mu       sync.Mutex       // guards the fields below
-	compiled map[string]*rule // by source text
-	size     int              // estimated memory of compiled, in bytes
-}
-
-// compile returns the compiled form of a rule. The cache is emptied whenever it would exceed
-// maxCompiledBytes.
-func (rc *ruleCompiler) compile(text string) *rule {
-	rc.mu.Lock()
-	r := rc.compiled[text]
-	rc.mu.Unlock()
-	if r != nil {
-		return r
-	}
-
-	r, err := parseRule(text)
-	r.err = err
-	rc.mu.Lock()
-	defer rc.mu.Unlock()
-	if rc.compiled == nil || rc.size+r.size > maxCompiledBytes {
-		rc.compiled = map[string]*rule{}
-		rc.size = 0
-	}
-	rc.compiled[text] = r
-	rc.size += r.size
-	return r
-}
-
 // compileWhile returns a compile for violatedRule, which may have to try thousands of rules for one
 // variable name. Once hasTime is false, every rule fails at once, and the caller must discard the result.
 func (rc *ruleCompiler) compileWhile(hasTime func() bool) func(text string) *rule {
@@ -430,230 +346,4 @@ func (rc *ruleCompiler) compileWhile(hasTime func() bool) func(text string) *rul
 		}
 		return rc.compile(text)
 	}
-}
-
-// A ruleSet holds the rules defined in one namespace.
-type ruleSet struct {
-	ns      string
-	targets patterns            // the namespaces in RULES_FOR
-	count   int                 // number of rules
-	byName  map[string][]string // source text of the rules, by each of the key's ruleNames
-}
-
-// add records one key of the rule namespace.
-func (set *ruleSet) add(key, value string) {
-	if key == rulesKey {
-		set.targets = strings.Fields(value)
-	}
-	if isRule(key) {
-		for _, name := range ruleNames(key) {
-			set.byName[name] = append(set.byName[name], value)
-		}
-		set.count++
-	}
-}
-
-// ruleNames returns the names by which a key and a rule match, one for each way in which layers merge:
-// Shop/Pool is overridden by SHOP_POOL in variables, and by Shop__Pool in nested output.
-// console/rules.js has the same function.
-func ruleNames(key string) []string { return slices.Compact([]string{envName(key), nestedName(key)}) }
-
-// rulesFor returns the source text of the rules that apply to a key.
-func (set *ruleSet) rulesFor(key string) []string {
-	names := ruleNames(key)
-	if len(names) == 1 {
-		return set.byName[names[0]]
-	}
-	return uniqueStrings(set.byName[names[0]], set.byName[names[1]])
-}
-
-// covers reports whether the rules apply to ns. They never apply to their own namespace.
-func (set *ruleSet) covers(ns string) bool { return set.ns != ns && set.targets.match(ns) }
-
-// isRule reports whether a key of a rule namespace is a rule. AGE_RECIPIENTS keeps its normal
-// meaning there.
-func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
-
-// violatedRule returns the source text of the first rule that value violates. It does not check
-// secrets, and skips the rules for which value is too large; see uncheckedNote.
-func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, violated bool) {
-	if isEncrypted(value) {
-		return "", false
-	}
-	for _, text := range set.rulesFor(key) {
-		if r := compile(text); len(value) <= r.maxCheckedBytes() && !r.allows(value) {
-			return text, true
-		}
-	}
-	return "", false
-}
-
-// uncheckedNote returns a warning if value is too large for one of its rules, and "" otherwise.
-func (set *ruleSet) uncheckedNote(key, value string, compile func(text string) *rule) string {
-	if isEncrypted(value) || len(value) <= maxRuleBytes {
-		return ""
-	}
-	for _, text := range set.rulesFor(key) {
-		if limit := compile(text).maxCheckedBytes(); len(value) > limit {
-			return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, "+
-				"over the limit of %d for that regular expression", truncate(key, 100), set.ns, len(value), limit)
-		}
-	}
-	return ""
-}
-
-// violationMessage describes a violated rule. It never includes the value.
-func (set *ruleSet) violationMessage(key, text string) string {
-	if hint := rangeHint(text); hint != "" {
-		return fmt.Sprintf("%s must match the regular expression %s (validation rule in %s; %s)", truncate(key, 100), text, set.ns, hint)
-	}
-	return fmt.Sprintf("%s must be %s (validation rule in %s)", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
-}
-
-// The notations that people try for a range. A bound may have digit separators or a unit.
-const (
-	looseBound     = `([-+]?[0-9][0-9_]*(?:,[0-9]{3})*(?:\.[0-9]+)?)([a-z%]{0,3}?)`
-	looseSeparator = `(?:[-–—~:;,…]|\.{2,}[=<]?|to|and)`
-)
-
-var (
-	looseRange = regexp.MustCompile(`(?i)^(?:between|from|range)? *[\[({]? *` +
-		looseBound + ` *` + looseSeparator + ` *` + looseBound + ` *[\])}]?$`)
-	openRange = regexp.MustCompile(`^(?:[<>≤≥]=? *-?[0-9][0-9.]*(?:[ ,&]*[<>≤≥]=? *-?[0-9][0-9.]*)?|-?[0-9]+(?:\.[0-9]+)?\.{2,}|\.{2,}-?[0-9][0-9.]*)$`)
-	// rangeFragment matches the start of a range anywhere, as in 1..max or 1..5|none.
-	rangeFragment = regexp.MustCompile(`[0-9] *\.\.`)
-	// digitClass matches a character class that means what it appears to mean.
-	digitClass = regexp.MustCompile(`^\[[0-9]-[0-9]\]$`)
-)
-
-// rangeHint returns advice for a rule that looks like a mistyped range, and "" for any other.
-func rangeHint(text string) string {
-	text = strings.TrimSpace(text)
-	if len(text) > 100 || rangePattern.MatchString(text) {
-		return ""
-	}
-	unanchored := strings.TrimSuffix(strings.TrimPrefix(text, "^"), "$")
-	m := looseRange.FindStringSubmatch(unanchored)
-	switch {
-	case digitClass.MatchString(unanchored):
-		return ""
-	case openRange.MatchString(unanchored):
-		return "for a range, give both bounds, as in 1..100"
-	case m == nil && rangeFragment.MatchString(text):
-		return "for a range, give two decimal numbers and nothing else, as in 1..100"
-	case m == nil:
-		return ""
-	case m[2]+m[4] != "":
-		return "for a range, give numbers without units, as in 1..100"
-	}
-	fixed := strings.NewReplacer("+", "", "_", "", ",", "").Replace(m[1] + ".." + m[3])
-	if _, err := parseRule(fixed); err != nil {
-		return "for a range, put the lower bound first, as in 1..100"
-	}
-	return "for a range, write " + fixed
-}
-
-const (
-	// maxRuleBytes limits the length of a rule, and of a number in a range.
-	maxRuleBytes = 4 << 10
-	// maxRegexpSteps limits the size of an expression with its repetitions expanded. At this size
-	// the slowest match of maxRuleBytes takes a fraction of a second.
-	maxRegexpSteps = 5_000
-
-	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
-	ruleOverhead = 1 << 10
-	bytesPerStep = 256 // two instructions and the syntax node that they may retain
-	bytesPerRune = 8   // one end of a range in a character class
-)
-
-// A rule constrains a value with a numeric range or a regular expression.
-type rule struct {
-	min, max *big.Rat       // bounds of a range; otherwise nil
-	re       *regexp.Regexp // nil for a range or an invalid rule
-	steps    int            // size of re; see regexpSize
-	size     int            // upper estimate of the memory that the rule retains, in bytes
-	err      error          // why the rule is invalid; set by ruleCompiler.compile
-}
-
-var (
-	rangePattern   = regexp.MustCompile(`^ *(-?[0-9]+(?:\.[0-9]+)?) *\.\. *(-?[0-9]+(?:\.[0-9]+)?) *$`)
-	decimalPattern = regexp.MustCompile(`^-?[0-9]+(?:\.[0-9]+)?$`)
-)
-
-// parseRule compiles a rule. On error it returns a rule that allows nothing. The error is worded to
-// follow the key's name, and does not quote text.
-func parseRule(text string) (*rule, error) {
-	r := &rule{size: ruleOverhead + 2*len(text)}
-	if isEncrypted(text) {
-		return r, errors.New("is a secret, but a validation rule cannot be encrypted")
-	}
-	if len(text) > maxRuleBytes {
-		return r, fmt.Errorf("is %d bytes long, over the limit of %d for a validation rule", len(text), maxRuleBytes)
-	}
-	if bounds := rangePattern.FindStringSubmatch(text); bounds != nil {
-		lo, _ := new(big.Rat).SetString(bounds[1])
-		hi, _ := new(big.Rat).SetString(bounds[2])
-		if lo.Cmp(hi) > 0 {
-			return r, errors.New("is an empty range; put the lower bound first")
-		}
-		r.min, r.max = lo, hi
-		return r, nil
-	}
-
-	tree, err := syntax.Parse(text, syntax.Perl|syntax.DotNL) // so that .+ matches multi-line values
-	if err != nil {
-		cause, _ := errors.AsType[*syntax.Error](err)
-		return r, fmt.Errorf("is neither a range such as 1..100 nor a regular expression: %s", cause.Code)
-	}
-	steps, runes := regexpSize(tree)
-	if steps > maxRegexpSteps {
-		return r, errors.New("is too large a regular expression; use smaller repeat counts")
-	}
-	// The leading empty group disables the one-pass matcher of package regexp, whose tables copy a
-	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
-	expr := `()\A(?:` + tree.String() + `)\z` // not text, which may end inside \Q
-	r.size += len(expr) + steps*bytesPerStep + runes*bytesPerRune
-	r.steps = steps
-	r.re, err = regexp.Compile(expr)
-	return r, err
-}
-
-// regexpSize returns the approximate size of an expression with its repetitions expanded, and the
-// number of runes that its literals and character classes store.
-func regexpSize(tree *syntax.Regexp) (steps, runes int) {
-	steps, runes = 1, len(tree.Rune)
-	if tree.Op == syntax.OpLiteral {
-		steps = runes
-	}
-	for _, sub := range tree.Sub {
-		subSteps, subRunes := regexpSize(sub)
-		steps += subSteps
-		runes += subRunes
-	}
-	if tree.Op == syntax.OpRepeat {
-		steps *= max(tree.Min, tree.Max, 1)
-	}
-	return steps, runes
-}
-
-// maxCheckedBytes returns the size of the largest value that may be passed to allows. It is at
-// least maxRuleBytes, and more for a smaller expression.
-func (r *rule) maxCheckedBytes() int {
-	if r.re == nil {
-		return math.MaxInt
-	}
-	return maxRegexpSteps * maxRuleBytes / r.steps
-}
-
-// allows reports whether value satisfies the rule.
-func (r *rule) allows(value string) bool {
-	if r.min != nil {
-		// Parsing takes quadratic time: half a minute for a million digits.
-		if len(value) > maxRuleBytes || !decimalPattern.MatchString(value) {
-			return false
-		}
-		n, _ := new(big.Rat).SetString(value)
-		return r.min.Cmp(n) <= 0 && n.Cmp(r.max) <= 0
-	}
-	return r.re != nil && r.re.MatchString(value)
 }
