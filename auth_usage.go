@@ -294,13 +294,6 @@ func (r readRecord) inSeconds() readRecord {
 
 func compareLastRead(a, b *readRecord) int { return a.LastRead.Compare(b.LastRead) }
 
-func laterTime(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
-}
-
 // prune forgets when API keys that no longer exist were last used, so that a new key with the same
 // name starts unused. Their reads stay, up to maxRevokedKeys.
 func (u *usageLog) prune(current []apiKey) {

@@ -195,27 +195,6 @@ func (s *server) serveMetrics(c *request) error {
 // /proc/self/io, which only root can after disableDumping.
 var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
 
-// These metrics are updated as events occur. serveMetrics samples the others on each scrape.
-var (
-	leaderChanges    = metrics.NewCounter("confman_leader_changes_total")
-	unknownOutcomes  = metrics.NewCounter("confman_unknown_outcomes_total")
-	snapshotsTaken   = metrics.NewCounter("confman_snapshots_total")
-	snapshotFailures = metrics.NewCounter("confman_snapshot_failures_total")
-	droppedLogLines  = metrics.NewCounter("confman_dropped_log_lines_total")
-	expiredKeyUses   = metrics.NewCounter("confman_expired_api_key_requests_total")
-	commitSeconds    = latencyHistogram("confman_commit_seconds")
-	applySeconds     = latencyHistogram("confman_apply_seconds")
-	appendSeconds    = latencyHistogram("confman_log_append_seconds")
-)
-
-// latencyHistogram returns a histogram whose buckets range from a typical read (0.1 ms) to beyond
-// the default RequestTimeout.
-func latencyHistogram(name string) *metrics.PrometheusHistogram {
-	return metrics.GetOrCreatePrometheusHistogramExt(name, []float64{
-		.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10,
-	})
-}
-
 // Some scrapers treat a counter without a TYPE line as a gauge.
 func init() { metrics.ExposeMetadata(true) }
 
@@ -249,6 +228,11 @@ func (m *requestMetrics) get(rt *route, status int) *requestSeries {
 	m.series.Store(key, s)
 	return s
 }
+
+var (
+	unknownOutcomes = metrics.NewCounter("confman_unknown_outcomes_total")
+	expiredKeyUses  = metrics.NewCounter("confman_expired_api_key_requests_total")
+)
 
 // observe counts, records and logs a request.
 func (c *request) observe(err error) {

@@ -203,15 +203,6 @@ func (s *server) awaitClientRevision(c *request, rev uint64, d time.Duration) er
 // errFutureRevision reports a revision that this cluster has not reached.
 var errFutureRevision = errors.New("revision does not exist yet")
 
-// awaitRevision waits until this node has applied a revision.
-func awaitRevision(ctx context.Context, st *store, rev uint64) error {
-	if st.waitForRevision(ctx, rev) {
-		return nil
-	}
-	return errBehind.errorf("timed out waiting for revision %d (this node is at %d); retry, or use another node",
-		rev, st.applied().Revision)
-}
-
 // resolve returns the revision that ref refers to. For a reference to the past, it also reports
 // that revision in Confman-At.
 func (s *server) resolve(c *request, ref reference) (uint64, error) {

@@ -354,6 +354,8 @@ func (s *server) start(n *raftNode) error {
 	return nil
 }
 
+var droppedLogLines = metrics.NewCounter("confman_dropped_log_lines_total")
+
 // openLog returns the node's logger. It writes to standard error through a queue, and never waits
 // for another process to read that.
 func openLog(cfg *config) *slog.Logger {

@@ -316,6 +316,8 @@ type commitResult struct {
 // fsyncs and network round trips.
 const maxBatchCommands, maxBatchBytes = 256, 1 << 20
 
+var commitSeconds = latencyHistogram("confman_commit_seconds")
+
 // propose commits a command and returns the result of applying it, waiting until deadline at most.
 // After errOutcomeUnknown the command may or may not be applied. After any other error it is not
 // applied and never will be.
@@ -701,6 +703,8 @@ func (c *leaderClock) adjust(wall time.Time, uptime time.Duration) time.Time {
 	c.bootTime, c.jumpedAt = bootTime, 0
 	return wall
 }
+
+var leaderChanges = metrics.NewCounter("confman_leader_changes_total")
 
 // countLeaderChanges returns an observer filter that increments changes whenever a different node
 // becomes the leader. It lets no observation through.

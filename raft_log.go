@@ -155,6 +155,8 @@ func (l *raftLog) awaitDurable(index uint64) {
 	}
 }
 
+var appendSeconds = latencyHistogram("confman_log_append_seconds")
+
 // appendNow returns once the entries are on disk.
 func (l *raftLog) appendNow(logs []*raft.Log) error {
 	return l.mustDo("append to", adviceCheckDisk, func() error {

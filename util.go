@@ -1,4 +1,4 @@
-// General helpers for text, lists and waiting. They know nothing of Confman, and use no other file.
+// General helpers for text, lists, time and waiting. They know nothing of Confman.
 
 package main
 
@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 	"unicode/utf8"
+
+	"github.com/VictoriaMetrics/metrics"
 )
 
 // truncate shortens s to at most n bytes plus an ellipsis, without splitting a character.
@@ -87,6 +89,13 @@ func countBytes[T string | []byte](text T, chars string) (n int) {
 
 // formatUTCSeconds formats t as RFC 3339 in UTC, without fractional seconds.
 func formatUTCSeconds(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+func laterTime(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
 
 // uniqueStrings concatenates lists and keeps the first occurrence of each string.
 func uniqueStrings(lists ...[]string) (unique []string) {
@@ -212,3 +221,11 @@ func sendUntilDone[T any](ctx context.Context, c chan<- T, value T) {
 // signalRepeatWindow is how long after a signal another one counts as the same. Under "timeout" or
 // "npm run", one cancellation arrives twice: from the parent, and through the process group.
 const signalRepeatWindow = time.Second
+
+// latencyHistogram returns a histogram whose buckets range from a typical read (0.1 ms) to beyond
+// a typical timeout.
+func latencyHistogram(name string) *metrics.PrometheusHistogram {
+	return metrics.GetOrCreatePrometheusHistogramExt(name, []float64{
+		.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10,
+	})
+}
