@@ -1,12 +1,11 @@
-// This file is the test harness. Each node is a real process, started from a configuration file,
-// reached over loopback and stopped with signals. JSON fields and headers are spelled out by hand,
-// so that the tests check the wire format independently of the source.
+// This file supports the harness in cluster_test.go: the test process, ports, configuration edits,
+// shared clusters, waiting, and the checks that end every cluster. JSON fields and headers are
+// spelled out by hand, so that the tests check the wire format independently of the source.
 
 package main
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/hex"
@@ -14,14 +13,12 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"io/fs"
 	"math"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"runtime"
@@ -120,44 +117,6 @@ func unignoreSignals() {
 			signal.Notify(make(chan os.Signal, 1), s)
 		}
 	}
-}
-
-// nodeMain runs main. The process exits when stdin closes, so that it cannot outlive the tests, and
-// prints its goroutine count on SIGUSR1.
-func nodeMain(id string) {
-	if id != manualNode {
-		go func() {
-			io.Copy(io.Discard, os.Stdin)
-			os.Exit(3)
-		}()
-	}
-	if os.Getenv("TEST_IS_HOST") != "" {
-		containerMarkers = nil // the tests may be running in a container
-	}
-	if os.Getenv("TEST_IS_IDLE") != "" {
-		commitTimeout *= 10 // which cuts the CPU time of an idle cluster
-	}
-	if os.Getenv("TEST_SMALL_LOG") != "" {
-		shrinkLogLimits()
-	}
-	if offset, err := time.ParseDuration(os.Getenv("TEST_CLOCK_OFFSET")); err == nil {
-		wallClock = func() time.Time { return time.Now().UTC().Add(offset) }
-	}
-	if delay, err := time.ParseDuration(os.Getenv("TEST_LOOKUP_DELAY")); err == nil {
-		useSlowNameServer(delay)
-	}
-	if onMacOS {
-		honorCertFile()
-	}
-	count := make(chan os.Signal, 1)
-	signal.Notify(count, syscall.SIGUSR1)
-	go func() {
-		for range count {
-			fmt.Fprintf(os.Stderr, "%s%d\n", goroutineCountPrefix, runtime.NumGoroutine())
-		}
-	}()
-	main()
-	os.Exit(0)
 }
 
 // honorCertFile replaces the system's root CAs with those in SSL_CERT_FILE, if there is such a
@@ -429,67 +388,6 @@ func withLimits(pairs ...any) edit {
 	return func(doc map[string]any) { doc["Limits"] = fields }
 }
 
-// A cluster is a set of nodes that share a configuration file and a temporary directory.
-type cluster struct {
-	tb     testing.TB
-	dir    string
-	config string // path of the configuration file
-	doc    map[string]any
-	nodes  []*node
-
-	finished       bool     // checkAndStop has run
-	expectedErrors []string // substrings that excuse an error in the log
-}
-
-// newCluster configures a cluster without starting it, and registers the final consistency checks.
-func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
-	tb.Helper()
-	skipIfShort(tb)
-	c := &cluster{tb: tb, dir: tb.TempDir()}
-	c.config = filepath.Join(c.dir, "cluster.json")
-	data := filepath.Join(c.dir, "data")
-
-	var members []any
-	for i := range size {
-		id := fmt.Sprintf("node%d", i+1)
-		api := freePort(tb)
-		raft := freePort(tb)
-		members = append(members, map[string]any{"Id": id, "Address": "127.0.0.1", "ApiPort": api, "RaftPort": raft})
-		c.nodes = append(c.nodes, &node{
-			tb:   tb,
-			id:   id,
-			api:  fmt.Sprintf("127.0.0.1:%d", api),
-			raft: fmt.Sprintf("127.0.0.1:%d", raft),
-			url:  fmt.Sprintf("http://127.0.0.1:%d", api),
-			data: filepath.Join(data, id),
-			args: []string{"-config", c.config, "-node", id},
-			cwd:  c.dir,
-			out:  filepath.Join(c.dir, id+".out"),
-			log:  filepath.Join(c.dir, id+".log"),
-		})
-	}
-	c.doc = map[string]any{
-		"Cluster": map[string]any{"Nodes": members},
-		"Storage": map[string]any{"DataPath": data},
-		"Auth": map[string]any{"ApiKeys": []any{
-			map[string]any{"Key": adminKey, "Name": "Operators", "Principal": "ops@test", "Role": "admin"},
-			map[string]any{"Key": readerKey, "Name": "Service", "Principal": "svc@test", "Role": "reader"},
-		}},
-	}
-	if size > 1 {
-		withConfig("Cluster", "Secret", clusterSecret)(c.doc)
-	}
-	if _, ok := tb.(*testing.B); !ok { // benchmarks measure the default timeouts
-		withConfig("Cluster", "LowerElectionTimeout", electionTimeout)(c.doc)
-		withConfig("Cluster", "RequestTimeout", testRequestTimeout)(c.doc)
-		withConfig("Cluster", "MaxStaleness", testMaxStaleness)(c.doc)
-	}
-	c.configure(edits...)
-	tb.Cleanup(c.cleanUp)
-	tb.Cleanup(c.checkAndStop) // runs before cleanUp
-	return c
-}
-
 // configure applies edits and rewrites the configuration file. It does not reload running nodes.
 func (c *cluster) configure(edits ...edit) {
 	c.tb.Helper()
@@ -651,48 +549,6 @@ func (s *suiteTB) tearDown() bool {
 	return s.failed
 }
 
-// startCluster starts size nodes and waits until each one knows the leader and has caught up.
-func startCluster(tb testing.TB, size int, edits ...edit) *cluster {
-	tb.Helper()
-	c := newCluster(tb, size, edits...)
-	c.start()
-	return c
-}
-
-// start starts every node and waits until all are ready.
-func (c *cluster) start() {
-	c.tb.Helper()
-	for _, n := range c.nodes {
-		n.start()
-	}
-	c.waitReady()
-}
-
-// stop shuts down all live nodes gracefully and simultaneously.
-func (c *cluster) stop() {
-	c.tb.Helper()
-	live := c.live()
-	for _, n := range live {
-		n.signal(syscall.SIGTERM)
-	}
-	for _, n := range live {
-		n.waitForExit()
-	}
-}
-
-// waitReady waits until every live node is ready.
-func (c *cluster) waitReady() {
-	c.tb.Helper()
-	for _, n := range c.live() {
-		eventually(c.tb, waitTimeout, n.checkReady)
-	}
-}
-
-// live returns the nodes that are running and not paused.
-func (c *cluster) live() []*node {
-	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n.paused || !n.running() })
-}
-
 // leader waits until all live nodes agree on a leader, and returns it.
 func (c *cluster) leader() *node {
 	c.tb.Helper()
@@ -720,6 +576,21 @@ func (c *cluster) leader() *node {
 			}
 		}
 		return nil
+	})
+	return leader
+}
+
+// waitForLeader waits until one of nodes is the leader, and returns it.
+func waitForLeader(tb testing.TB, nodes []*node) (leader *node) {
+	tb.Helper()
+	eventually(tb, waitTimeout, func() error {
+		for _, n := range nodes {
+			if code, st, err := n.status(); err == nil && code == http.StatusOK && st.Role == "leader" {
+				leader = n
+				return nil
+			}
+		}
+		return errors.New("no leader yet")
 	})
 	return leader
 }
@@ -913,89 +784,9 @@ func diffBuckets(path string, a, b bucketReader) error {
 	return nil
 }
 
-// A node is one process of the cluster under test.
-type node struct {
-	tb   testing.TB
-	id   string
-	url  string // base URL of the API
-	api  string // host:port
-	raft string
-	data string   // data directory
-	cwd  string   // working directory
-	args []string // unchanged across restarts
-	exe  string   // binary to run; defaults to the test binary
-	env  []string // additional environment
-	out  string   // path of stdout, appended to across restarts
-	log  string   // path of stderr, appended to across restarts
-
-	cmd     *exec.Cmd
-	exited  chan struct{} // closed when the process exits; nil before the first start
-	exitErr error         // valid once exited is closed
-	paused  bool
-	pauses  []pause
-}
-
 // A pause is an interval during which a process was stopped. end is zero if it was killed
 // meanwhile.
 type pause struct{ start, end time.Time }
-
-// start starts the process without waiting for it to become ready.
-func (n *node) start() {
-	n.tb.Helper()
-	skipIfShort(n.tb)
-	exe := executable(n.tb)
-	cmd := exec.Command(cmp.Or(n.exe, exe), n.args...)
-	cmd.Dir = n.cwd
-	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0 atexit_sleep_ms=0")
-	cmd.Env = slices.Concat(cmd.Env, childRuntimeEnv(n.tb), n.env)
-	// Use files rather than pipes, so that the node never blocks on its output.
-	open := func(path string) *os.File {
-		f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-		if err != nil {
-			n.tb.Fatal(err)
-		}
-		return f
-	}
-	stdout, stderr := open(n.out), open(n.log)
-	defer stdout.Close()
-	defer stderr.Close()
-	cmd.Stdout, cmd.Stderr = stdout, stderr
-	if _, err := cmd.StdinPipe(); err != nil { // closed by Wait or when the tests exit
-		n.tb.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		n.tb.Fatal(err)
-	}
-	gone := make(chan struct{})
-	n.cmd = cmd
-	n.exited = gone
-	n.paused = false
-	go func() {
-		n.exitErr = cmd.Wait()
-		close(gone)
-	}()
-}
-
-// running reports whether the process exists, even if it is paused.
-func (n *node) running() bool {
-	if n.exited == nil {
-		return false
-	}
-	select {
-	case <-n.exited:
-		return false
-	default:
-		return true
-	}
-}
-
-// signal sends sig and does not wait.
-func (n *node) signal(sig os.Signal) {
-	n.tb.Helper()
-	if err := n.cmd.Process.Signal(sig); err != nil {
-		n.tb.Errorf("%v to %s: %v", sig, n.id, err)
-	}
-}
 
 // Log messages that report the outcome of SIGHUP.
 const (
@@ -1016,36 +807,6 @@ func (n *node) reload() (lines string) {
 		return nil
 	})
 	return lines
-}
-
-// waitForExit expects the process to exit with status 0.
-func (n *node) waitForExit() {
-	n.tb.Helper()
-	select {
-	case <-n.exited:
-		if n.exitErr != nil {
-			n.tb.Errorf("%s exited with %v, want status 0", n.id, n.exitErr)
-		}
-	case <-time.After(waitTimeout):
-		n.tb.Errorf("%s is still running after %v, want it to exit", n.id, waitTimeout)
-	}
-}
-
-// stop sends SIGTERM and expects exit status 0.
-func (n *node) stop() {
-	n.tb.Helper()
-	n.signal(syscall.SIGTERM)
-	n.waitForExit()
-}
-
-// kill sends SIGKILL and waits for the process to exit.
-func (n *node) kill() {
-	if n.exited == nil {
-		return // never started
-	}
-	n.cmd.Process.Kill() // fails only if it has already exited
-	<-n.exited
-	n.paused = false
 }
 
 // resume continues a paused node.
