@@ -279,11 +279,10 @@ func (c *cluster) live() []*node {
 }
 
 // TestClusterFormation checks that nodes started one at a time form a cluster as soon as there is a
-// quorum, and that every node accepts writes. Without a quorum, nothing is acknowledged and clients
-// are told why.
+// quorum, and that every node accepts writes.
 func TestClusterFormation(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
+	c := newCluster(t, 3, fastElections)
 	first := c.nodes[2]
 	second := c.nodes[0]
 	third := c.nodes[1]
@@ -318,39 +317,6 @@ func TestClusterFormation(t *testing.T) {
 			t.Errorf("%s has %+v, want %+v", n.id, got, want)
 		}
 	}
-
-	alone, others := c.roles()
-	for _, n := range others {
-		n.kill()
-	}
-	eventually(t, waitTimeout, func() error { // at first it still considers itself the leader
-		resp, err := do("PUT", alone.url+keyPath("app", "other"), adminKey, `{"value":"x"}`)
-		if err == nil && resp.status != http.StatusServiceUnavailable && resp.status != http.StatusGatewayTimeout {
-			t.Fatalf("write without a quorum: got %v, want 503 or 504", resp)
-		}
-		if err == nil && (resp.slug() != "no-leader" || resp.header.Get("Retry-After") == "") {
-			err = fmt.Errorf("write without a leader: got %v %v, want no-leader with Retry-After", resp, resp.header)
-		}
-		return err
-	})
-	eventually(t, waitTimeout, func() error {
-		resp, err := do("GET", alone.url+keyPath("app", "k"), readerKey, "")
-		if err == nil && resp.slug() != "stale-read" {
-			err = fmt.Errorf("read without a quorum: got %v, want stale-read", resp)
-		}
-		return err
-	})
-	if got := alone.get(t, "app", "k"); got != want[0] {
-		t.Errorf("?stale without a quorum: got %+v, want %+v", got, want[0])
-	}
-	if code, st, err := alone.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" {
-		t.Errorf("/health/ready without a quorum: got %d %+v, %v; want 503 with a reason", code, st, err)
-	}
-	for _, n := range others {
-		n.start()
-	}
-	c.waitReady()
-	alone.put(t, "app", "k", "quorum restored")
 }
 
 // TestFirstWriteIsUsable checks that a node that has only just started serves what it has
@@ -419,4 +385,46 @@ func TestFailover(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestQuorumLoss kills two of three nodes. The last one acknowledges no write, serves only ?stale
+// reads, and tells clients why. It accepts writes again once the others return.
+func TestQuorumLoss(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
+	want := c.leader().put(t, "app", "k", "with a quorum")
+	c.converge()
+
+	alone, others := c.roles()
+	for _, n := range others {
+		n.kill()
+	}
+	eventually(t, waitTimeout, func() error { // at first it still considers itself the leader
+		resp, err := do("PUT", alone.url+keyPath("app", "other"), adminKey, `{"value":"x"}`)
+		if err == nil && resp.status != http.StatusServiceUnavailable && resp.status != http.StatusGatewayTimeout {
+			t.Fatalf("write without a quorum: got %v, want 503 or 504", resp)
+		}
+		if err == nil && (resp.slug() != "no-leader" || resp.header.Get("Retry-After") == "") {
+			err = fmt.Errorf("write without a leader: got %v %v, want no-leader with Retry-After", resp, resp.header)
+		}
+		return err
+	})
+	eventually(t, waitTimeout, func() error {
+		resp, err := do("GET", alone.url+keyPath("app", "k"), readerKey, "")
+		if err == nil && resp.slug() != "stale-read" {
+			err = fmt.Errorf("read without a quorum: got %v, want stale-read", resp)
+		}
+		return err
+	})
+	if got := alone.get(t, "app", "k"); got != want {
+		t.Errorf("?stale without a quorum: got %+v, want %+v", got, want)
+	}
+	if code, st, err := alone.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" {
+		t.Errorf("/health/ready without a quorum: got %d %+v, %v; want 503 with a reason", code, st, err)
+	}
+	for _, n := range others {
+		n.start()
+	}
+	c.waitReady()
+	alone.put(t, "app", "k", "quorum restored")
 }
