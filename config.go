@@ -1,6 +1,4 @@
-// The config family reads the server's flags and configuration file. It may use the shared files
-// (api, config, format, os, util and secret.go), and leaves the section Auth to auth_apikey.go and
-// auth_jwt.go.
+// The config family reads the server's flags and configuration file.
 //
 // This file loads and validates both. main.go reloads the file on SIGHUP.
 

@@ -1,6 +1,4 @@
-// The format family converts between settings and files or environment variables. It serves the
-// server and the CLI, so it may use only the shared files: api, config, format, os, util and
-// secret.go.
+// The format family converts between settings and files or environment variables.
 //
 // This file maps JSON, YAML, TOML and properties files to keys and back. Each format is parsed into
 // a tree of docNodes, whose leaves become keys; rendering rebuilds the tree from the keys. The

@@ -3,14 +3,21 @@
 package main
 
 import (
+	"fmt"
 	"go/ast"
 	"go/build"
+	"go/importer"
 	"go/parser"
 	"go/token"
 	"go/types"
+	"io"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -100,41 +107,71 @@ func TestFamilies(t *testing.T) {
 	}
 }
 
-// isShared reports whether a file serves both the server and the CLI.
+// isIn reports whether a file belongs to one of the given families.
+func isIn(file string, families ...string) bool { return slices.Contains(families, familyOf(file)) }
+
+// isShared reports whether a file serves both the server and the client side.
 func isShared(file string) bool {
-	return file == "secret.go" || slices.Contains([]string{"api", "config", "format", "os", "util"}, familyOf(file))
+	handlesSecrets := slices.Contains([]string{"secret.go", "secret_recipients.go", "secret_password.go"}, file)
+	return handlesSecrets || isIn(file, "api", "config", "format", "os", "util")
 }
 
-// isClientSide reports whether a file belongs to the CLI.
-func isClientSide(file string) bool {
-	return slices.Contains([]string{"cli", "client", "run", "sync"}, familyOf(file))
-}
+func isClientSide(file string) bool { return isIn(file, "cli", "client", "run", "sync") }
 
 // mayUse reports whether a file may use the names that another one declares.
 func mayUse(file, other string) bool {
 	switch {
-	case file == "config.go": // each credential defines and checks its own part of the section Auth
-		return isShared(other) || other == "auth_apikey.go" || other == "auth_jwt.go"
-	case file == "util.go":
-		return other == file
-	case isShared(file):
-		return isShared(other)
-	case isClientSide(file), file == "main.go":
+	case file == other, file == "main.go":
 		return true
+	case file == "util.go", other == "main.go":
+		return false
+	case isShared(other):
+		return true
+	case isShared(file), isClientSide(file) != isClientSide(other):
+		return false
+	case isIn(file, "raft"):
+		return !isIn(other, "http", "auth", "secret", "write", "rollout")
+	case isIn(file, "fsm", "store"): // they apply and store proposals and the records of groups
+		return !isIn(other, "http", "auth", "secret")
 	}
-	return !isClientSide(other)
+	return true
 }
 
-// A resolvedSource is the source for this platform, without the function bodies of the CLI.
+// A resolvedSource is the source for one platform, with the declaration of each name.
 type resolvedSource struct {
 	fset  *token.FileSet
 	files []*ast.File
+	pkg   *types.Package
 	types.Info
 }
 
-func resolveSource(t *testing.T) *resolvedSource {
-	t.Helper()
+// exportFiles returns the file with the compiled types of each dependency, by import path. They are in
+// the build cache, because the tests have been compiled.
+var exportFiles = sync.OnceValues(func() (map[string]string, error) {
 	pkg, err := build.ImportDir(".", 0)
+	if err != nil {
+		return nil, err
+	}
+	args := []string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}"}
+	cmd := exec.Command("go", append(args, pkg.Imports...)...)
+	cmd.Env = developerEnv
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	files := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
+		files[path] = file
+	}
+	return files, err
+})
+
+// resolveSource type-checks the files that are built for goos. It needs the types of other packages,
+// or it would miss the fields and methods of a value that has passed through slices or atomic.
+func resolveSource(t *testing.T, goos string) *resolvedSource {
+	t.Helper()
+	platform := build.Default
+	platform.GOOS = goos
+	pkg, err := platform.ImportDir(".", 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -144,35 +181,51 @@ func resolveSource(t *testing.T) *resolvedSource {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, decl := range file.Decls {
-			if f, ok := decl.(*ast.FuncDecl); ok && isClientSide(name) {
-				f.Body = nil // saves time
-			}
-		}
 		src.files = append(src.files, file)
 	}
-	// Without an importer, other packages are errors, but the package's own names are resolved.
-	src.Uses, src.Defs = map[*ast.Ident]types.Object{}, map[*ast.Ident]types.Object{}
-	(&types.Config{Error: func(error) {}}).Check("main", src.fset, src.files, &src.Info)
+
+	exports, err := exportFiles()
+	if err != nil {
+		t.Fatal(err)
+	}
+	open := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
+	checker := types.Config{
+		Importer: importer.ForCompiler(src.fset, "gc", open),
+		Error:    func(error) {}, // continue, because the system calls of another platform are missing
+	}
+	src.Uses = map[*ast.Ident]types.Object{}
+	src.Defs = map[*ast.Ident]types.Object{}
+	src.pkg, err = checker.Check("main", src.fset, src.files, &src.Info)
+	if err != nil && goos == runtime.GOOS {
+		t.Fatal(err)
+	}
 	return src
 }
 
-// TestFamilyDependencies checks mayUse for every use of a name, in the files of this platform.
+// TestFamilyDependencies checks mayUse for every use of a name, in the files of every platform.
 func TestFamilyDependencies(t *testing.T) {
 	t.Parallel()
-	src := resolveSource(t)
-	isResolved := false
-	for id, object := range src.Uses {
-		use, declaredIn := src.fset.Position(id.Pos()), src.fset.Position(object.Pos()).Filename
-		if declaredIn != "" && !mayUse(use.Filename, declaredIn) {
-			t.Errorf("%s may not use %s from %s; move one of them", use, id.Name, declaredIn)
-		}
-		if use.Filename == "main.go" && isClientSide(declaredIn) {
-			isResolved = true
+	isChecked := map[string]bool{}
+	var forbidden []string
+	for _, goos := range []string{"linux", "darwin", "windows"} {
+		src := resolveSource(t, goos)
+		for id, object := range src.Uses {
+			use := src.fset.Position(id.Pos())
+			declaredIn := src.fset.Position(object.Pos()).Filename
+			isChecked[use.Filename] = true
+			if object.Pkg() == src.pkg && !mayUse(use.Filename, declaredIn) {
+				forbidden = append(forbidden, fmt.Sprintf("%s may not use %s from %s", use, id.Name, declaredIn))
+			}
 		}
 	}
-	if !isResolved {
-		t.Error("found no use of the CLI in main.go, so names were not resolved")
+	slices.Sort(forbidden)
+	for _, use := range slices.Compact(forbidden) {
+		t.Errorf("%s; see the layout rules in CONTRIBUTING.md", use)
+	}
+	for _, name := range glob(t, "*.go") {
+		if !isChecked[name] && !strings.HasSuffix(name, "_test.go") {
+			t.Errorf("%s was not checked; add its platform to this test", name)
+		}
 	}
 }
 
@@ -181,7 +234,7 @@ func TestFamilyDependencies(t *testing.T) {
 // of the Raft node do use those, to reach other nodes.
 func TestWritePathIsIndependent(t *testing.T) {
 	t.Parallel()
-	src := resolveSource(t)
+	src := resolveSource(t, runtime.GOOS)
 	decls := map[types.Object]*ast.FuncDecl{}
 	var queue []*ast.FuncDecl
 	for _, file := range src.files {

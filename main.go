@@ -20,7 +20,7 @@
 // auth.go and audit.go. The CLI starts at cli.go.
 //
 // The files form families by subject, which CONTRIBUTING.md lists. The main family starts,
-// reloads and stops the server, and may use all the others.
+// reloads and stops the server.
 package main
 
 import (

@@ -1,5 +1,4 @@
-// The os family holds system calls and file helpers. It serves the server and the CLI, so it may
-// use only the shared files: api, config, format, os, util and secret.go.
+// The os family holds system calls and file helpers.
 //
 // This file holds what concerns the process as a whole. os_file.go has the portable file helpers,
 // os_log.go the queue for standard error, and the other files are specific to a platform.

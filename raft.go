@@ -1,6 +1,5 @@
 // The raft family replicates the log: its storage, the network between nodes, the read index,
-// bootstrap and membership. It may use the shared files and the rest of the server, but not cli,
-// client, run or sync.
+// bootstrap and membership.
 //
 // This file holds the Raft node: startup and shutdown, the queue of commands, and leadership. The
 // API relies on these guarantees:

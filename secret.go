@@ -1,6 +1,4 @@
-// The secret family holds encryption, recipients, sharing rules and password detection. This file
-// serves the server and the CLI, so it may use only the shared files: api, config, format, os and
-// util. The others may also use the rest of the server, but not cli, client, run or sync.
+// The secret family holds encryption, recipients, sharing rules and password detection.
 //
 // This file encrypts and decrypts secrets, which are values in age's ASCII-armored format. The CLI
 // encrypts a secret before sending it and decrypts it on the machine that runs the application, so

@@ -1,6 +1,4 @@
-// The sync family is the Kubernetes controller that "confman sync" runs. It may use the other
-// families for their types and helpers, but reaches the server only through the client. The server
-// never uses it.
+// The sync family is the Kubernetes controller that "confman sync" runs.
 //
 // It keeps Secrets and ConfigMaps equal to the settings of some namespaces. It reads, renders,
 // watches and reports as "confman run" does, but never uses the disk cache, which could be older
