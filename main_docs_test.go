@@ -744,3 +744,33 @@ func TestRecipesHaveChecks(t *testing.T) {
 		}
 	}
 }
+
+// TestReadmeShowsService checks the README's configuration against the file that its nodes read, and
+// its routes against the reference.
+func TestReadmeShowsService(t *testing.T) {
+	t.Parallel()
+	readme := text(t, "README.md")
+	path := filepath.Join(t.TempDir(), "cluster.json")
+	writeFile(t, path, strings.Join(found(readme, "(?s)```json\n(.*?)```"), ""))
+	shown, err := loadConfig(path, "node1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	used, err := loadConfig("testdata/cluster.json", "node1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Equal(shown.Cluster.Nodes, used.Cluster.Nodes) || shown.Auth.ApiKeys[0].Key != used.Auth.ApiKeys[0].Key {
+		t.Error("the nodes or the API key in README.md differ from testdata/cluster.json")
+	}
+
+	routes := found(readme, "(`[A-Z]+ /[^`]*`)")
+	if len(routes) == 0 {
+		t.Fatal("no routes found; the test's pattern is out of date")
+	}
+	for _, route := range routes {
+		if !strings.Contains(text(t, "docs/reference/api.md"), route) {
+			t.Errorf("README.md lists %s, which the reference lacks", route)
+		}
+	}
+}
