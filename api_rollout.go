@@ -250,11 +250,11 @@ type groupView struct {
 	Halt     string         `json:"halt,omitzero"` // "loss" or "rejection"
 	Failure  rolloutFailure `json:"failure,omitzero"`
 
-	Override uint64    `json:"override,omitzero"` // when this changes, take Good without a turn
-	Disputed bool      `json:"disputed,omitzero"` // a member rejected Good, so no other catches up
-	Former   revisions `json:"former,omitzero"`   // a new instance's fallback; see settingsRecord
-	FormerAt uint64    `json:"formerAt,omitzero"`
-	Groups   []int     `json:"groups,omitzero"` // the number of groups that use each layer
+	Override       uint64    `json:"override,omitzero"` // when this changes, take Good without a turn
+	IsGoodRejected bool      `json:"disputed,omitzero"` // a member rejected Good, so no other catches up
+	Former         revisions `json:"former,omitzero"`   // a new instance's fallback; see settingsRecord
+	FormerAt       uint64    `json:"formerAt,omitzero"`
+	Groups         []int     `json:"groups,omitzero"` // the number of groups that use each layer
 
 	// An older supervisor sends the view back, and an older leader that takes over continues from
 	// the view with the highest Version. No other reader needs these.
@@ -354,7 +354,7 @@ type rolloutVerdict struct {
 	Expired     bool `json:"expired,omitzero"`     // it checked in until its credential expired
 	LacksChange bool `json:"lacksChange,omitzero"` // it had not passed ?revision by then
 
-	hasGood, isCulpritKept, isOverruled bool // see groupRecord; for the leader's forecast
+	hasGood, isFirstFailedKept, isRollbackDisabled bool // see groupRecord; for the leader's forecast
 }
 
 // A rolloutState is the state of a group's rollout, as the API reports it.
@@ -405,15 +405,15 @@ const (
 
 // A layerVerdict is the part of a verdict that only the readers of one layer may see.
 type layerVerdict struct {
-	Namespace string          `json:"namespace"`
-	Good      uint64          `json:"good"`
-	GoodAt    uint64          `json:"goodAt"` // the revision at which to read Good; 0 if none
-	Target    uint64          `json:"target"`
-	RollsBack bool            `json:"rollsBack"`        // every instance has the role app here
-	Changes   []rolloutChange `json:"changes,omitzero"` // changes that the group has yet to pass
-	Failed    []rolloutChange `json:"failed,omitzero"`  // changes of a paused or failed rollout
-	Refused   []rolloutChange `json:"refused,omitzero"` // changes missed through a failed override
-	Blamed    []rolloutChange `json:"blamed,omitzero"`  // changes of Culprit, whatever the state
+	Namespace   string          `json:"namespace"`
+	Good        uint64          `json:"good"`
+	GoodAt      uint64          `json:"goodAt"` // the revision at which to read Good; 0 if none
+	Target      uint64          `json:"target"`
+	RollsBack   bool            `json:"rollsBack"`        // every instance has the role app here
+	Changes     []rolloutChange `json:"changes,omitzero"` // changes that the group has yet to pass
+	Failed      []rolloutChange `json:"failed,omitzero"`  // changes of a paused or failed rollout
+	Refused     []rolloutChange `json:"refused,omitzero"` // changes missed through a failed override
+	FirstFailed []rolloutChange `json:"blamed,omitzero"`  // changes that failed first, in any state
 
 	Detail       string `json:"detail,omitzero"`       // this layer's details of LastFailure
 	RolledBackIn uint64 `json:"rolledBackIn,omitzero"` // the revision that rolled LastFailure back

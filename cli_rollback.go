@@ -199,7 +199,7 @@ func (r rollout) lastGood(rel release) uint64 {
 		}
 	}
 	for _, p := range r.failed {
-		if p.Revision != 0 && !slices.ContainsFunc(r.ailing, p.sameRun) {
+		if p.Revision != 0 && !slices.ContainsFunc(r.degraded, p.sameRun) {
 			good = min(good, p.Revision)
 		}
 	}

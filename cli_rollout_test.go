@@ -112,7 +112,7 @@ func TestRolloutFailure(t *testing.T) {
 		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
 			t.Errorf("%+v: got %q, and a rollback: %v", test, got, r.isUnsuccessful())
 		}
-		if blames := attribution([]rollout{r}) != ""; blames != (r.failed != nil) {
+		if isAttributed := attribution([]rollout{r}) != ""; isAttributed != (r.failed != nil) {
 			t.Errorf("%+v: got the attribution %q", test, attribution([]rollout{r}))
 		}
 	}
@@ -129,8 +129,8 @@ func TestWaitOutlastsWarmUp(t *testing.T) {
 	}
 }
 
-// TestWaitIgnoresStoppedGroup checks that a change is not blamed for the exit of a -rolling instance
-// that stopped before it, but whose last report has yet to expire.
+// TestWaitIgnoresStoppedGroup checks that a change does not fail through the exit of a -rolling
+// instance that stopped before it, but whose last report has yet to expire.
 func TestWaitIgnoresStoppedGroup(t *testing.T) {
 	slowTest(t)
 	t.Parallel()
@@ -199,8 +199,8 @@ func TestWaitCountsUnaffected(t *testing.T) {
 	s.mustRun("set", "unaffected-base", "OTHER=1", "-wait", "2m")
 }
 
-// TestWaitNamesEarlierChange checks that a change which fails together with an earlier one is not blamed
-// alone, also after the leader has rolled both back.
+// TestWaitNamesEarlierChange checks that a change which fails together with an earlier one is not
+// named alone, also after the leader has rolled both back.
 func TestWaitNamesEarlierChange(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)

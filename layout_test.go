@@ -145,8 +145,8 @@ type resolvedSource struct {
 	types.Info
 }
 
-// exportFiles returns the file with the compiled types of each dependency, by import path. They are in
-// the build cache, because the tests have been compiled.
+// exportFiles returns the file with the compiled types of each dependency, by import path. They are
+// in the build cache, because the tests have been compiled.
 var exportFiles = sync.OnceValues(func() (map[string]string, error) {
 	pkg, err := build.ImportDir(".", 0)
 	if err != nil {
@@ -165,8 +165,9 @@ var exportFiles = sync.OnceValues(func() (map[string]string, error) {
 	return files, err
 })
 
-// resolveSource type-checks the files that are built for goos. It needs the types of other packages,
-// or it would miss the fields and methods of a value that has passed through slices or atomic.
+// resolveSource type-checks the files that are built for goos. It needs the types of other
+// packages, or it would miss the fields and methods of a value that has passed through slices or
+// atomic.
 func resolveSource(t *testing.T, goos string) *resolvedSource {
 	t.Helper()
 	platform := build.Default

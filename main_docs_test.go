@@ -745,8 +745,8 @@ func TestRecipesHaveChecks(t *testing.T) {
 	}
 }
 
-// TestReadmeShowsService checks the README's configuration against the file that its nodes read, and
-// its routes against the reference.
+// TestReadmeShowsService checks the README's configuration against the file that its nodes read,
+// and its routes against the reference.
 func TestReadmeShowsService(t *testing.T) {
 	t.Parallel()
 	readme := text(t, "README.md")

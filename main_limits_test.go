@@ -342,8 +342,8 @@ func TestMaxBytesPerWrite(t *testing.T) {
 	c.waitReady()
 }
 
-// TestRuleCompilerMemory checks the heap that cached rules retain. It is not parallel, because other
-// tests would add to the heap.
+// TestRuleCompilerMemory checks the heap that cached rules retain. It is not parallel, because
+// other tests would add to the heap.
 func TestRuleCompilerMemory(t *testing.T) {
 	heap := func() int64 {
 		runtime.GC()

@@ -33,7 +33,7 @@ var outageTests = []decisionTest{
 		r.want("settled paused:", "b has crashed")
 		r.check(r.status.cause == causeDown && !r.isDormant(), "the cause down")
 		r.join("c")
-		r.want("settled paused: excused")
+		r.want("settled paused: excluded")
 		r.check(r.find(isFailing) == nil, "no failing probe yet")
 		r.setHealth("c", healthFailing)
 		r.check(!r.IsDown && r.isInOutage(), "an outage of the probes")
@@ -125,11 +125,11 @@ var outageTests = []decisionTest{
 			r.leave(name, exitFailed)
 		}
 	}},
-	{"a failing member that has not tried a change does not excuse it", "ab", func(r *rig) {
+	{"a failing member that has not tried a change does not clear it", "ab", func(r *rig) {
 		r.changeBesideBystander()
 		r.take("a")
 		r.giveUp("a", trialUnclear, healthFailing)
-		r.want("canary paused: suspect excused")
+		r.want("canary paused: needsRetry excluded")
 		r.check(r.outcome(0, 3, 0) == changePending, "a rollback when -wait expires")
 	}},
 	{"a failing member that has not tried a change does not count against it", "ab", func(r *rig) {
@@ -137,7 +137,7 @@ var outageTests = []decisionTest{
 		r.ail("a")
 		r.take("a")
 		r.ail("a")
-		r.want("canary paused: suspect excused")
+		r.want("canary paused: needsRetry excluded")
 		r.check(r.outcome(0, 3, 0) == changeInconclusive, "no reason for a rollback")
 	}},
 	{"the crash of the last instance, which was failing before its turn, is no loss", "a", func(r *rig) {
@@ -157,7 +157,7 @@ var outageTests = []decisionTest{
 		r.take("d")
 		r.leave("d", exitFailed)
 		r.want("lost paused: waiting waiting")
-		r.check(r.Culprit == nil && r.outcome(0, 2, 0) == changeInconclusive, "no reason for a rollback")
+		r.check(r.FirstFailed == nil && r.outcome(0, 2, 0) == changeInconclusive, "no reason for a rollback")
 		r.leave("b", exitFailed)
 		r.leave("c", exitFailed)
 		r.check(r.status.cause == causeDown, "the cause down")
@@ -184,7 +184,7 @@ var outageTests = []decisionTest{
 		r.run(quietPeriod)
 		r.want("canary in-progress: waiting*")
 	}},
-	{"after the loss of a healthy instance, only a correction of the culprit does", "ab", func(r *rig) {
+	{"after the loss of a healthy instance, only a correction of the first failed change does", "ab", func(r *rig) {
 		r.change()
 		r.take("a")
 		r.leave("a", exitFailed)
@@ -257,7 +257,7 @@ var outageTests = []decisionTest{
 		r.check(!r.startsWithGood() && r.admit() && r.Good == nil, "a start with the write")
 		r.check(r.IsDown, "the outage to last")
 	}},
-	{"an override is not blamed for an outage that precedes it", "a", func(r *rig) {
+	{"an override is not the cause of an outage that precedes it", "a", func(r *rig) {
 		r.leave("a", exitFailed)
 		r.write(storeFacts{})
 		r.override(reachNow, 0, 2, r.store, r.now)
@@ -267,7 +267,7 @@ var outageTests = []decisionTest{
 		r.pass("c")
 		r.check(r.delivery(0, 2).Outcome == changePassed, "a delivery")
 	}},
-	{"an override is not blamed once an instance has stayed up with it", "a", func(r *rig) {
+	{"an override is not the cause once an instance has stayed up with it", "a", func(r *rig) {
 		r.write(storeFacts{})
 		r.override(reachNow, 0, 2, r.store, r.now)
 		r.relabel("a")
@@ -275,7 +275,7 @@ var outageTests = []decisionTest{
 		r.leave("b", exitFailed)
 		r.check(r.status.cause == causeDown && r.beforeRefusal() == nil, "the cause down")
 	}},
-	{"an override that has taken the group down is still blamed after the next one", "a", func(r *rig) {
+	{"an override that has taken the group down is still the cause after the next one", "a", func(r *rig) {
 		r.write(storeFacts{})
 		r.override(reachNow, 0, 2, r.store, r.now)
 		r.play("a", func(m *rigMember, _ int64) { m.Running, m.Health = r.Good, healthTrying })
@@ -295,7 +295,7 @@ var outageTests = []decisionTest{
 			r.check(!r.needsNotice(r.now), "no notice yet")
 			r.run(noticeDelay)
 			r.check(r.needsNotice(r.now), "a notice")
-			r.IsCulpritNoticed = true
+			r.IsFirstFailedNoticed = true
 			r.changeLeader()
 			r.run(leaderWarmUp)
 			r.check(!r.needsNotice(r.now) && !r.needsNotice(r.now.Add(noticeDelay)), "one notice")

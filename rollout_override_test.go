@@ -329,7 +329,7 @@ func TestNowAfterCrashingOverride(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ns := "culprit-" + name
+			ns := "cause-" + name
 			base := ns + "-base"
 			n.put(t, base, "LEVEL", "1")
 			n.put(t, ns, "OFF", "0")
@@ -397,8 +397,8 @@ func TestNowBehindRejectedChange(t *testing.T) {
 	}
 }
 
-// TestRefusedChanges checks that a suspect which has been undone is cleared, so that undoing the oldest
-// leads to the cause. Only the readers of a layer see its suspects.
+// TestRefusedChanges checks that a refused change which has been undone is cleared, so that undoing
+// the oldest leads to the cause. Only the readers of a layer see its refused changes.
 func TestRefusedChanges(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -417,8 +417,8 @@ func TestRefusedChanges(t *testing.T) {
 		p.in.Override = p.record.Override
 		p.in.Tried, p.in.Outcome = p.record.Good, trialInvalid
 		p.until(func(groupView) bool { return true })
-		if got := p.suspects(ns); got != step.want {
-			t.Errorf("after %s: got the suspects %s, want %s", step.write, got, step.want)
+		if got := p.refusedKeys(ns); got != step.want {
+			t.Errorf("after %s: got the refused changes %s, want %s", step.write, got, step.want)
 		}
 	}
 	seen := n.rollouts(t, n.addKey(t, base, "reader", base), "").Items[0]
@@ -427,9 +427,9 @@ func TestRefusedChanges(t *testing.T) {
 	}
 }
 
-// TestSuspectsInCrashLoop checks that the suspects reach back to the last settings with which an
-// instance has stayed up, although that instance has gone.
-func TestSuspectsInCrashLoop(t *testing.T) {
+// TestRefusedChangesInCrashLoop checks that the refused changes reach back to the last settings
+// with which an instance has stayed up, although that instance has gone.
+func TestRefusedChangesInCrashLoop(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	for name, test := range map[string]struct {
@@ -460,15 +460,15 @@ func TestSuspectsInCrashLoop(t *testing.T) {
 			if test.exit != "" {
 				n.waitForRollout(t, ns, rolloutFailed, 0)
 			}
-			if got := p.suspects(ns); got != test.want {
-				t.Errorf("got the suspects %s, want %s", got, test.want)
+			if got := p.refusedKeys(ns); got != test.want {
+				t.Errorf("got the refused changes %s, want %s", got, test.want)
 			}
 		})
 	}
 }
 
-// suspects returns the keys of the refused changes of a layer, as in "[A B]".
-func (p *playedInstance) suspects(ns string) string {
+// refusedKeys returns the keys of the refused changes of a layer, as in "[A B]".
+func (p *playedInstance) refusedKeys(ns string) string {
 	var keys []string
 	for _, g := range p.node.rollouts(p.tb, p.key, "").Items {
 		for _, change := range g.layer(ns).Refused {

@@ -10,7 +10,7 @@ import "time"
 type groupRecord struct {
 	settingsRecord
 	progressRecord
-	blameRecord
+	failureRecord
 	overrideRecord
 	outageRecord
 	presenceRecord
@@ -45,17 +45,17 @@ type progressRecord struct {
 	StalledMinutes int `json:"stalledMinutes,omitzero"`
 }
 
-// A blameRecord holds what counts against a change, and what the leader has done about it.
-type blameRecord struct {
-	Stops   int            `json:"stops,omitzero"`   // canaries stopped mid-turn; see countStop
-	Losses  int            `json:"losses,omitzero"`  // members lost since a canary last passed
-	Failure rolloutFailure `json:"failure,omitzero"` // the latest failure, even if it is over
-	Culprit revisions      `json:"culprit,omitzero"` // the first failed Target, until corrected
+// A failureRecord holds what counts against a change, and what the leader has done about it.
+type failureRecord struct {
+	Stops       int            `json:"stops,omitzero"`   // canaries stopped mid-turn; see countStop
+	Losses      int            `json:"losses,omitzero"`  // members lost since a canary last passed
+	Failure     rolloutFailure `json:"failure,omitzero"` // the latest failure, even if it is over
+	FirstFailed revisions      `json:"culprit,omitzero"` // the first failed Target, until corrected
 
-	// IsCulpritKept reports that the rollback of Culprit had nothing to restore. Undoing later
-	// writes would not help.
-	IsCulpritKept    bool `json:"culpritKept,omitzero"`
-	IsCulpritNoticed bool `json:"culpritNoticed,omitzero"` // see needsNotice
+	// IsFirstFailedKept reports that the rollback of FirstFailed had nothing to restore. Undoing
+	// later writes would not help.
+	IsFirstFailedKept    bool `json:"culpritKept,omitzero"`
+	IsFirstFailedNoticed bool `json:"culpritNoticed,omitzero"` // see needsNotice
 
 	// SparingRollbacks counts the rollbacks that spared a layer since the group was settled.
 	SparingRollbacks int `json:"sparingRollbacks,omitzero"`
@@ -68,9 +68,10 @@ type blameRecord struct {
 type overrideRecord struct {
 	// Override is the revision of the last override's audit event, until a rollout succeeds.
 	Override uint64 `json:"override,omitzero"`
-	// IsOverruled forbids a rollback, because the group gets an override as an ordinary rollout.
-	IsOverruled bool  `json:"overruled,omitzero"`
-	Limited     []int `json:"limited,omitzero"` // the layers that -allow limits
+	// IsRollbackDisabled forbids a rollback, because the group gets an override as an ordinary
+	// rollout.
+	IsRollbackDisabled bool  `json:"overruled,omitzero"`
+	Limited            []int `json:"limited,omitzero"` // the layers that -allow limits
 
 	// IsOverrideCleared reports that the last override is not why the group is down: an instance
 	// has stayed up with it, or the group was down before.
@@ -116,7 +117,7 @@ func (r groupRecord) isFirstTurn() bool { return r.Phase == rolloutCanary || r.P
 // takesWriteDirectly reports whether the next instance would start with the latest settings. That
 // lets "stop, change, start" work, unless a change has failed or the instances are crashing.
 func (r groupRecord) takesWriteDirectly() bool {
-	hasTrouble := r.Culprit != nil || r.IsRestarting
+	hasTrouble := r.FirstFailed != nil || r.IsRestarting
 	return r.IsChangedEmpty && !hasTrouble
 }
 
@@ -125,16 +126,16 @@ func (r *groupRecord) setGood(good revisions, at uint64) {
 	r.Former, r.FormerAt = nil, 0
 }
 
-// forgetCulprit drops what counts against a change that has been fixed or has passed.
-func (r *groupRecord) forgetCulprit() {
-	r.Culprit = nil
-	r.IsCulpritKept = false
-	r.IsCulpritNoticed = false
+// forgetFirstFailed drops what counts against a change that has been fixed or has passed.
+func (r *groupRecord) forgetFirstFailed() {
+	r.FirstFailed = nil
+	r.IsFirstFailedKept = false
+	r.IsFirstFailedNoticed = false
 	r.Stops, r.Losses = 0, 0
 }
 
-// hasBlamelessLoss reports whether the only losses are those of pauseWithoutBlame.
-func (r *groupRecord) hasBlamelessLoss() bool { return r.Losses > 0 && r.Culprit == nil }
+// hasUnrelatedLoss reports whether the only losses are those of pauseForUnrelatedLoss.
+func (r *groupRecord) hasUnrelatedLoss() bool { return r.Losses > 0 && r.FirstFailed == nil }
 
 // A memberState is where a member stands with Target; see the table in rollout.go. Each is one bit,
 // so that states can be combined into a set. Turns are offered in this order.
@@ -144,14 +145,14 @@ const (
 	memberStarting memberState = 1 << iota
 	memberWaiting
 	memberDeferred
-	memberAiling
+	memberDegraded
 	memberInTurn
 	memberPassed
-	memberSuspect
+	memberNeedsRetry
 	memberRejected
-	memberExcused
+	memberExcluded
 
-	awaitedStates    = memberWaiting | memberInTurn | memberSuspect
+	awaitedStates    = memberWaiting | memberInTurn | memberNeedsRetry
 	unfinishedStates = awaitedStates | memberStarting | memberDeferred
 )
 
@@ -185,7 +186,7 @@ func (m *groupMember) time(ms int64) time.Time {
 
 func (m *groupMember) isOverdue(now time.Time) bool { return now.Sub(m.heardAt) > memberOverdue }
 
-// isWornOut reports whether a suspect has failed with and without Target too often to try again.
+// isWornOut reports whether a member has failed with and without Target too often to try again.
 // Its application probably needs longer than -healthy to start.
 func (m *groupMember) isWornOut() bool {
 	return m.Outcome == trialRecovered && m.Recoveries > maxRetries

@@ -208,7 +208,7 @@ func TestBriefLists(t *testing.T) {
 		proxy.ServeHTTP(w, r)
 	})
 	s := newShell(t, adminKey, &node{url: address})
-	for _, memberState = range []string{stateRunning, stateFailed} { // the verdict overrules the latter
+	for _, memberState = range []string{stateRunning, stateFailed} { // the verdict takes precedence over the latter
 		check(func() error {
 			isOld.Store(true)
 			_, _, want := s.run("", "status")

@@ -56,9 +56,9 @@ func (s *simulation) checkSecondExposure(in, earlier *simInstance, value string)
 	case scopeOf(value) == in.version && g.hasPassedWith(value): // another version has; see checkTurn
 	case kindOf(value) == valueSlow: // it has passed, so the rollout continues until it crashes
 		isKnown := earlier.crashedOnAt > ranAt && s.now > earlier.crashedOnAt+simTick
-		isWitness := !earlier.hasEnded && earlier.status.Rejections == 0
-		isOnlySuspect := s.outages == 0 && len(g.awaited) == 1
-		if isKnown && !isRestarted && isWitness && isOnlySuspect {
+		isHealthySibling := !earlier.hasEnded && earlier.status.Rejections == 0
+		isOnlyCandidate := s.outages == 0 && len(g.awaited) == 1
+		if isKnown && !isRestarted && isHealthySibling && isOnlyCandidate {
 			s.violatef("%s takes %q after %s has crashed with it", in.name, value, earlier.name)
 		}
 	case !earlier.hasEnded:
@@ -192,7 +192,8 @@ func (s *simulation) checkRollback(g *simGroup, r groupRecord, layer int, change
 		s.violatef("%s writes %s without the role app", g.name, ns)
 	}
 	rejected, _ := s.reader(g.instances[0])(r.Target, r.TargetAt)
-	// The limits: two losses are a rejection, a group of one has no witness, and retries are limited.
+	// The limits: two losses are a rejection, a group of one has no healthy sibling, and retries
+	// are limited.
 	isAloneInOutage := s.outages > 0 && len(g.live()) == 1
 	mayExhaustRetries := s.outages > maxRetries
 	isExplained := g.mayBeLostTwice() || isAloneInOutage || mayExhaustRetries
@@ -294,7 +295,7 @@ func (s *simulation) mayKeep(g *simGroup) bool {
 	}
 	good, _ := s.reader(g.instances[0])(g.leader.Good, g.leader.GoodAt)
 	for i, ref := range g.layers {
-		if g.overruled[i] > g.leader.Good[i] {
+		if g.rollbackDisabled[i] > g.leader.Good[i] {
 			return true
 		}
 		for key, value := range s.layerAt(ref.ns, s.revision()).Values {

@@ -87,7 +87,7 @@ func (s *simulation) planChanges() {
 		}
 	case 8:
 		s.planSteadyChanges()
-	case 9, 10: // overruled
+	case 9, 10: // with the rollback disabled
 		set(2, 3, pickOne(s.rng, "A", "C"), anyKind())
 		s.after(2, 16, func() { s.setNow(pickOne(s.rng, "A", "B", "C"), valueGood) })
 	}
@@ -729,7 +729,7 @@ func (s *simulation) override(cmd *command) (isFinal bool) {
 			g.protected[s.lastWrite(cmd.NS, key).number] = true
 		}
 		if target.reach == reachUnpassed {
-			g.overruled[target.layer] = o.revision
+			g.rollbackDisabled[target.layer] = o.revision
 		}
 		if target.reach != reachNow {
 			continue

@@ -32,17 +32,17 @@ func TestRunRolling(t *testing.T) {
 
 	bad := n.put(t, ns, "LEVEL", "bad").Revision
 	n.waitForRollout(t, ns, rolloutFailed, 2)
-	culprit := fmt.Sprintf(`failed at %s@%d by ops@test \(LEVEL\): sh@.*\[\d+] failed: exit status 3`, ns, bad)
+	firstFailed := fmt.Sprintf(`failed at %s@%d by ops@test \(LEVEL\): sh@.*\[\d+] failed: exit status 3`, ns, bad)
 	wantLoud := func(args ...string) {
 		t.Helper()
-		if code, _, stderr := s.run("", args...); code != 0 || !regexp.MustCompile(culprit).MatchString(stderr) {
-			t.Errorf("%s: got status %d and %q, want 0 and %s", args[0], code, stderr, culprit)
+		if code, _, stderr := s.run("", args...); code != 0 || !regexp.MustCompile(firstFailed).MatchString(stderr) {
+			t.Errorf("%s: got status %d and %q, want 0 and %s", args[0], code, stderr, firstFailed)
 		}
 	}
 	wantLoud("programs", ns)
 	wantLoud("status")
 
-	// A new host does not get it, and the next change is not blamed for it.
+	// A new host does not get it, and the next change is not reported as its cause.
 	group = append(group, startRolling(t, key, n, ns))
 	group[2].waitForStderr("starting without")
 	for _, p := range n.listPrograms(t, ns) {

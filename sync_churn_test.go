@@ -120,7 +120,7 @@ func TestSyncRollingKillDuringRestore(t *testing.T) {
 }
 
 // TestSyncRollingKillDuringTrial checks that a container which restarts with the last good
-// settings, just after a new process has restored them, is no witness for the change.
+// settings, just after a new process has restored them, proves nothing about the change.
 func TestSyncRollingKillDuringTrial(t *testing.T) {
 	t.Parallel()
 	groupTest(t, []string{dbPath}, func(w *groupWorld) {
@@ -226,7 +226,7 @@ func TestSyncRollingReportsKeptData(t *testing.T) {
 		})
 	}
 
-	// A later change excuses the crashing pod, which a StatefulSet never replaces.
+	// A later change excludes the crashing pod, which a StatefulSet never replaces.
 	groupTest(t, []string{dbPath}, func(w *groupWorld) {
 		w.write(shopLayer, "A", "crash")
 		w.spend(8 * time.Second)
@@ -794,13 +794,13 @@ func (s *syncSchedule) checkEnd() {
 	}
 	s.warmUp = 0
 	isKept := func(g *groupWorld) bool { return g.leader.status.state == rolloutPaused && s.isBad(g.dataOf(g.stored)) }
-	isExcused := func() bool { return s.wasDown && slices.ContainsFunc(s.all, isKept) }
+	isExcluded := func() bool { return s.wasDown && slices.ContainsFunc(s.all, isKept) }
 	isOpen := func(g *groupWorld) bool {
 		isComplete := g.leader.status.state == rolloutComplete && g.leader.Target.is(g.stored)
 		return !isComplete || g.reader.object.status.state != stateRunning
 	}
-	s.await("the end of the rollouts", func() bool { return isExcused() || !slices.ContainsFunc(s.all, isOpen) })
-	if !isExcused() {
+	s.await("the end of the rollouts", func() bool { return isExcluded() || !slices.ContainsFunc(s.all, isOpen) })
+	if !isExcluded() {
 		s.wantEverywhere(s.dataOf(s.stored))
 	}
 }

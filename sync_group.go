@@ -297,7 +297,7 @@ func (w *syncedWorkload) isUndecidedOn(o *syncedObject) bool {
 
 // prepareTrials ensures that a failed turn can restore data, even if the open trial began while the
 // workload was unhealthy. If that trial covers only good settings, the turn gets a new trial. Pods
-// that are still starting for an override are presumed healthy; see syncer.acquit.
+// that are still starting for an override are presumed healthy; see syncer.reapply.
 func (s *syncer) prepareTrials(o *syncedObject) {
 	for _, w := range s.workloadsOf(o) {
 		if w.trial == nil {

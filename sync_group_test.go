@@ -135,7 +135,7 @@ func (w *groupWorld) facts() storeFacts {
 	if g.isOpen() && g.Good != nil && !w.stored.is(g.Target) {
 		facts.undoes = maps.Equal(w.dataOf(g.Good), w.dataOf(w.stored))
 		facts.corrects = rewrites(g.Target)
-		facts.amends = g.Culprit != nil && rewrites(g.Culprit)
+		facts.amends = g.FirstFailed != nil && rewrites(g.FirstFailed)
 	}
 	return facts
 }
@@ -321,8 +321,9 @@ func TestSyncRollingChangeDuringRecovery(t *testing.T) {
 	}
 }
 
-// TestSyncRollingCatchUp checks that an object which catches up with its last good settings is not blamed
-// for another's change. It lags if the leader passes a change just after a new process has joined.
+// TestSyncRollingCatchUp checks that an object which catches up with its last good settings is not
+// rejected for another's change. It lags if the leader passes a change just after a new process has
+// joined.
 func TestSyncRollingCatchUp(t *testing.T) {
 	t.Parallel()
 	for seconds := range 4 {
@@ -466,7 +467,8 @@ func TestSyncRollingOverrideOfHealthyPods(t *testing.T) {
 	})
 }
 
-// TestSyncRollingOverrideAfterKill checks that the silence of a killed process is not blamed on -now.
+// TestSyncRollingOverrideAfterKill checks that the silence of a killed process is not attributed to
+// -now.
 func TestSyncRollingOverrideAfterKill(t *testing.T) {
 	t.Parallel()
 	groupTest(t, []string{webPath}, func(w *groupWorld) {
@@ -662,7 +664,8 @@ func TestSyncRollingOverrideBesidePassedChange(t *testing.T) {
 	}
 }
 
-// TestSyncRollingCrashingOverrideBesideChange checks that a good change to another object is not blamed.
+// TestSyncRollingCrashingOverrideBesideChange checks that a good change to another object is not
+// rejected.
 func TestSyncRollingCrashingOverrideBesideChange(t *testing.T) {
 	t.Parallel()
 	pairTest(t, func(w, other *groupWorld) {

@@ -95,13 +95,13 @@ func (s *syncer) noteWithheld(o *syncedObject, status *instanceStatus) {
 		status.Details = append(status.Details, singleLine(failure, 200))
 	}
 	// After the rollback, sync forgets which data was rejected, so deleteRejected goes first.
-	isConvicted := o.change.verdict.isAtFault() && s.blockingPods(o) == nil
+	isConfirmed := o.change.verdict.isAtFault() && s.blockingPods(o) == nil
 	switch {
 	case o.failures != nil || o.change.refused != "":
 		status.Outcome = trialInvalid
-	case isConvicted, status.Health == healthOK:
+	case isConfirmed, status.Health == healthOK:
 		status.Outcome = trialRejected
-		status.Rejections = maxRetries + 1 // the old pods are the witnesses, so it needs no second try
+		status.Rejections = maxRetries + 1 // the old pods are healthy siblings, so it needs no second try
 	case status.Health == healthTrying:
 		status.Outcome = trialReturning
 	default:

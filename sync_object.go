@@ -53,7 +53,7 @@ type dataVerdict int
 
 const (
 	verdictNone           dataVerdict = iota
-	verdictAcquitted                  // pods fail without the change too, so it stays
+	verdictUnrelated                  // pods fail without the change too, so it stays
 	verdictAtFault                    // pods are healthy without the change
 	verdictJointlyAtFault             // likewise, but another object was restored too
 )

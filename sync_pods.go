@@ -125,11 +125,11 @@ type syncedContainer struct {
 	spec podContainer
 	run  containerRun // its latest start
 
-	exit    error     // how it last exited; a status does not always have that
-	unready time.Time // since when it has been started but not ready, on this process's clock
-	ready   time.Time // since when it has been ready, on the same clock
-	ignored int       // how many of its starts say nothing about the change that is on trial
-	excused bool      // it has failed without that change, and has not recovered
+	exit     error     // how it last exited; a status does not always have that
+	unready  time.Time // since when it has been started but not ready, on this process's clock
+	ready    time.Time // since when it has been ready, on the same clock
+	ignored  int       // how many of its starts say nothing about the change that is on trial
+	excluded bool      // it has failed without that change, and has not recovered
 
 	startingAt time.Time // when it was last seen waiting for its startup probe to succeed
 }
@@ -242,7 +242,7 @@ func (p *syncedPod) update(listed kubePod, previous, date time.Time) {
 			c.ready = time.Time{}
 		}
 		if c.isReadyFor(probationPeriod) {
-			c.excused = false
+			c.excluded = false
 		}
 		if c.isReadyFor(crashesExpireAfter) {
 			c.ignored = max(c.ignored, c.run.number-1)
@@ -274,7 +274,7 @@ func (p *syncedPod) readGates(haveAllPassed bool) {
 }
 
 // hasLostGate reports whether the pod is unready only because of readiness gates that had passed.
-// No change is blamed for that: a dead node also fails a gate and leaves containers ready.
+// That counts against no change: a dead node also fails a gate and leaves containers ready.
 func (p *syncedPod) hasLostGate() bool { return p.passedGates[p.failingGate] }
 
 // observe looks up what each new container has read from some objects, which have just been read.

@@ -3,7 +3,7 @@
 //
 // A change is at fault if pods fail with it while pods without it are healthy, or recover without
 // it. A pod that has not started proves nothing either way. So a failed pod makes sync restore the
-// previous data, and the pods that have that data then convict or acquit the change.
+// previous data, and the pods that have that data then show whether the change is at fault.
 //
 // A workload has up to two annotations for each object, both named KIND.confman/NAME. The one in
 // its pod template is the mark: changing it restarts the pods, which inherit it. It is usually
@@ -69,7 +69,7 @@ type workloadTrial struct {
 	isRepair   bool   // no data has changed, so the next change begins a trial of its own
 	overtaken  bool   // someone else has changed the template since
 	failure    string // a failure that led to no restore; new data or a new template clears it
-	kept       string // a failure in the last pass that is not blamed on a change, and why
+	kept       string // a failure in the last pass that is not attributed to a change, and why
 
 	progress  trialProgress // the progress since the last restart
 	corrected []*dataPeriod // the periods whose stale pods have had a restart
@@ -141,9 +141,9 @@ func (w *syncedWorkload) ignorePastStarts() {
 // judge looks for evidence against the changes that a workload has on trial. It sends no
 // request: it records verdicts and chooses data, which syncPass.write then checks and writes.
 //
-// A verdict takes several passes. A failed pod accuses a change, and restore undoes it. The trial
-// continues with the previous data. If pods pass with that, convict confirms the rejection. If they
-// fail with it too, acquit puts the change back.
+// A verdict takes several passes. When a pod fails, restore undoes a change. The trial continues
+// with the previous data. If pods pass with that, confirmRejections confirms the rejection. If they
+// fail with it too, reapply puts the change back.
 func (s *syncer) judge(w *syncedWorkload) {
 	t := w.trial
 	if t == nil {
@@ -173,7 +173,7 @@ func (s *syncer) judge(w *syncedWorkload) {
 
 	// Conclude the earlier restores before making another. The pods that have passed so far say
 	// nothing about the data that another restore brings back.
-	s.convict(w)
+	s.confirmRejections(w)
 
 	// Act on failed pods until the data changes, or t.failure is set.
 	for _, p := range w.pods {
@@ -198,7 +198,7 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 
 	// A dead node does not hold up a trial that the other pods pass.
 	if p.hasLostGate() && w.isAvailable() && w.countPassed() > 0 {
-		c.excused = true
+		c.excluded = true
 		return false
 	}
 	if t.overtaken {
@@ -213,17 +213,17 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 		return true
 	}
 
-	// One failing pod among healthy ones with the same restored data does not acquit the change.
+	// One failing pod among healthy ones with the same restored data does not clear the change.
 	startedBeforeRestart := c.run.number == c.ignored
 	mayBeOnDeadNode := p.hasLostGate() && !w.isDown()
-	isBystander := mayBeOnDeadNode || startedBeforeRestart && w.hasWitness()
-	if isBystander && t.hasAny((*syncedObject).isWithheld) {
-		c.excused = true
+	isUnrelated := mayBeOnDeadNode || startedBeforeRestart && w.hasHealthySibling()
+	if isUnrelated && t.hasAny((*syncedObject).isWithheld) {
+		c.excluded = true
 		return false
 	}
 
-	// Nothing more is undone, and a pod still fails, so undoing the accused changes has not helped.
-	if t.wasWorking && s.acquit(t, reason) {
+	// Nothing more is undone, and a pod still fails, so undoing the changes has not helped.
+	if t.wasWorking && s.reapply(t, reason) {
 		return true
 	}
 
@@ -238,10 +238,10 @@ func (s *syncer) handleFailure(p *syncedPod, c *syncedContainer) bool {
 	return false
 }
 
-// failedContainer returns a container of a pod that has failed and is not excused, or nil.
+// failedContainer returns a container of a pod that has failed and is not excluded, or nil.
 func (w *syncedWorkload) failedContainer(p *syncedPod) *syncedContainer {
 	for _, c := range p.containers {
-		if c.failure(w.progressDeadline()) != "" && !c.excused {
+		if c.failure(w.progressDeadline()) != "" && !c.excluded {
 			return c
 		}
 	}
@@ -297,10 +297,10 @@ func (w *syncedWorkload) countPassed() (passed int) {
 	return passed
 }
 
-// hasWitness reports whether a pod has passed with the data of the trial and the current template.
-// Pods of an earlier template prove nothing. The status only counts them, so a witness is certain
-// only if more pods than that have passed.
-func (w *syncedWorkload) hasWitness() bool {
+// hasHealthySibling reports whether a pod has passed with the data of the trial and the current
+// template. Pods of an earlier template prove nothing. The status only counts them, so a healthy
+// sibling is certain only if more pods than that have passed.
+func (w *syncedWorkload) hasHealthySibling() bool {
 	_, updated, _ := w.podCounts()
 	outdated := max(len(w.pods), w.Status.Replicas, updated) - updated
 	return w.isObserved() && w.countPassed() > outdated
@@ -309,11 +309,11 @@ func (w *syncedWorkload) hasWitness() bool {
 // isYoung reports whether the last restart was within the probation.
 func (t *workloadTrial) isYoung() bool { return time.Since(t.progress.began) < t.probation() }
 
-// hasContainer reports whether any started container that is not excused matches.
+// hasContainer reports whether any started container that is not excluded matches.
 func (w *syncedWorkload) hasContainer(match func(*syncedContainer) bool) bool {
 	for _, p := range w.pods {
 		for _, c := range p.containers {
-			if c.hasStarted() && !c.excused && match(c) {
+			if c.hasStarted() && !c.excluded && match(c) {
 				return true
 			}
 		}
@@ -344,47 +344,47 @@ func (o *syncedObject) origin() dataOrigin {
 // whether there were any. If the pods keep failing, the next call undoes the ones before, and then
 // settings that a group has passed. An override comes last, and only a crash undoes it.
 func (s *syncer) restore(p *syncedPod, c *syncedContainer) bool {
-	suspects := s.newestSuspects(p, originChange)
-	if suspects == nil {
-		suspects = s.newestSuspects(p, originCatchUp)
+	candidates := s.newestCandidates(p, originChange)
+	if candidates == nil {
+		candidates = s.newestCandidates(p, originCatchUp)
 	}
-	if suspects == nil && c.keepsCrashing() {
-		suspects = s.newestSuspects(p, originOverride)
+	if candidates == nil && c.keepsCrashing() {
+		candidates = s.newestCandidates(p, originOverride)
 	}
 	w := p.owner
 	reason := p.describeFailure(c)
-	for _, o := range suspects {
+	for _, o := range candidates {
 		s.log.printf("%s: %s; restoring the previous data until the next change", o.object, reason)
 		o.data = w.trial.fallbackOf(o)
 		o.change.rejected = reason
 		o.change.rejectedBy = w
 	}
-	return suspects != nil
+	return candidates != nil
 }
 
-// newestSuspects returns the objects with the newest changes that can still be undone, among those
-// of one origin that a pod may have.
-func (s *syncer) newestSuspects(p *syncedPod, origin dataOrigin) (suspects []*syncedObject) {
+// newestCandidates returns the objects with the newest changes that can still be undone, among
+// those of one origin that a pod may have.
+func (s *syncer) newestCandidates(p *syncedPod, origin dataOrigin) (candidates []*syncedObject) {
 	t := p.owner.trial
 	var newest time.Time
 	for _, o := range s.objects {
 		changedAt := t.changes[o].at
 		fallback := t.fallbackOf(o)
-		isDecided := o.change.rejected != "" || o.change.verdict == verdictAcquitted
+		isDecided := o.change.rejected != "" || o.change.verdict == verdictUnrelated
 		hasFallback := len(fallback) > 0 && !maps.Equal(fallback, o.data)
 		canUndo := hasFallback && s.refusal(o, fallback) == ""
-		isCandidate := o.origin() == origin && p.mayHave(o)
-		isSuspect := isCandidate && canUndo && !isDecided
-		if !isSuspect || changedAt.Before(newest) {
+		mayBeCause := o.origin() == origin && p.mayHave(o)
+		isCandidate := mayBeCause && canUndo && !isDecided
+		if !isCandidate || changedAt.Before(newest) {
 			continue
 		}
 		if changedAt.After(newest) {
-			suspects = nil
+			candidates = nil
 			newest = changedAt
 		}
-		suspects = append(suspects, o)
+		candidates = append(candidates, o)
 	}
-	return suspects
+	return candidates
 }
 
 // fallbackOf returns what an object returns to if the trial fails. With -rolling, that is what the
@@ -397,40 +397,42 @@ func (t *workloadTrial) fallbackOf(o *syncedObject) kubeData {
 	return t.changes[o].fallback
 }
 
-// convict confirms the rejections of a workload, once it has healthy pods with the previous data.
-// It waits for no pod that is merely starting, because a busy workload may always have one.
-func (s *syncer) convict(w *syncedWorkload) {
+// confirmRejections confirms the rejections of a workload, once it has healthy pods with the
+// previous data. It waits for no pod that is merely starting, because a busy workload may always
+// have one.
+func (s *syncer) confirmRejections(w *syncedWorkload) {
 	isUnrecovered := func(c *syncedContainer) bool { return !c.Ready && c.run.hasOtherData() }
-	isHealthy := w.hasWitness() && !w.hasContainer(isUnrecovered)
+	isHealthy := w.hasHealthySibling() && !w.hasContainer(isUnrecovered)
 	if !isHealthy || w.trial.isYoung() {
 		return
 	}
-	var accused []*syncedObject
+	var undone []*syncedObject
 	for o := range w.applied {
-		if o.isAccused() && o.change.rejectedBy == w {
-			accused = append(accused, o)
+		if o.awaitsVerdict() && o.change.rejectedBy == w {
+			undone = append(undone, o)
 		}
 	}
-	for _, o := range accused {
-		if slices.ContainsFunc(s.workloadsOf(o), (*syncedWorkload).mayAcquit) {
+	for _, o := range undone {
+		if slices.ContainsFunc(s.workloadsOf(o), (*syncedWorkload).mayReapply) {
 			return
 		}
 	}
-	for _, o := range accused {
+	for _, o := range undone {
 		o.change.verdict = verdictAtFault
-		if len(accused) > 1 {
+		if len(undone) > 1 {
 			o.change.verdict = verdictJointlyAtFault
 		}
 	}
 }
 
-// isAccused reports whether the object's change has been undone, and has no verdict yet.
-func (o *syncedObject) isAccused() bool {
+// awaitsVerdict reports whether the object's change has been undone, and has no verdict yet.
+func (o *syncedObject) awaitsVerdict() bool {
 	return o.change.rejected != "" && o.change.verdict == verdictNone
 }
 
-// mayAcquit reports whether a crashed container may yet fail in a way that acquits a change.
-func (w *syncedWorkload) mayAcquit() bool {
+// mayReapply reports whether a crashed container may yet fail in a way that makes sync reapply a
+// change.
+func (w *syncedWorkload) mayReapply() bool {
 	if w.trial == nil || w.trial.overtaken {
 		return false
 	}
@@ -438,13 +440,13 @@ func (w *syncedWorkload) mayAcquit() bool {
 	return w.trial.wasWorking && w.hasContainer(hasCrashed)
 }
 
-// acquit puts back the rejected changes of a trial that has failed without them, and reports
+// reapply puts back the rejected changes of a trial that has failed without them, and reports
 // whether there were any. It happens once per change, or an outage would restart the pods forever.
-func (s *syncer) acquit(t *workloadTrial, reason string) (found bool) {
+func (s *syncer) reapply(t *workloadTrial, reason string) (found bool) {
 	for _, o := range s.objects {
-		if o.isAccused() && t.has(o) {
+		if o.awaitsVerdict() && t.has(o) {
 			s.log.printf("%s: %s, with the previous data too; putting the latest data back", o.object, reason)
-			o.change = dataChange{data: o.change.data, verdict: verdictAcquitted} // write admits it again
+			o.change = dataChange{data: o.change.data, verdict: verdictUnrelated} // write admits it again
 			found = true
 		}
 	}
@@ -540,7 +542,7 @@ func (s *syncer) restart(ctx context.Context, w *syncedWorkload, objects []*sync
 	for _, p := range w.pods {
 		for _, c := range p.containers {
 			if isNew {
-				c.excused = w.hasOwnFault(c)
+				c.excluded = w.hasOwnFault(c)
 			}
 			c.ignored = c.run.number
 		}
@@ -664,7 +666,7 @@ func (w *syncedWorkload) hasPassed() bool {
 	if started := len(w.pods) - w.countPending(); available > started { // the status trails the pods
 		return false
 	}
-	lacksOnlyPending := w.isAvailable() && w.hasWitness()
+	lacksOnlyPending := w.isAvailable() && w.hasHealthySibling()
 	return w.isComplete() || lacksOnlyPending
 }
 
@@ -725,7 +727,7 @@ func (s *syncer) failureOf(w *syncedWorkload, o *syncedObject) string {
 	return cmp.Or(t.kept, w.stallingFailure(o))
 }
 
-// stallingFailure describes an excused container that fails with an object's data in a trial that
+// stallingFailure describes an excluded container that fails with an object's data in a trial that
 // has stalled, or returns "". judge ignores it, but it can hold up the controller.
 func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 	deadline := w.progressDeadline()
@@ -734,7 +736,7 @@ func (w *syncedWorkload) stallingFailure(o *syncedObject) string {
 	}
 	for _, p := range w.pods {
 		for _, c := range p.containers {
-			if c.excused && p.isCurrent(o) && c.failure(deadline) != "" {
+			if c.excluded && p.isCurrent(o) && c.failure(deadline) != "" {
 				return p.describeFailure(c)
 			}
 		}
@@ -759,9 +761,9 @@ func (w *syncedWorkload) isStuckAt(p *syncedPod, o *syncedObject) bool {
 	return p.keptData(o, patience) != nil && time.Since(w.trial.progress.began) >= patience
 }
 
-// isWorking reports whether a pod's failure after a restart could be blamed on the data: a pod is
-// ready, and none has a fault that its replacement would inherit from a new template, or from its
-// node or volume.
+// isWorking reports whether a pod's failure after a restart could be attributed to the data: a pod
+// is ready, and none has a fault that its replacement would inherit from a new template, or from
+// its node or volume.
 func (w *syncedWorkload) isWorking() bool {
 	if w.isDown() {
 		return false
@@ -780,7 +782,7 @@ func (w *syncedWorkload) hasOwnFault(c *syncedContainer) bool {
 		return w.applied[o] == nil || w.applied[o].sameData(period)
 	}
 	hasFailed := c.failure(w.progressDeadline()) != "" && c.run.hasOnly(isApplied)
-	return hasFailed || c.excused
+	return hasFailed || c.excluded
 }
 
 // replaces reports whether a new template would replace a pod.

@@ -258,7 +258,8 @@ func TestRuleCacheFollowsState(t *testing.T) {
 	expect("t[d] 0 ")
 }
 
-// TestRuleCompilerMemoryLimit checks that a rule is compiled only once, and that the cache is bounded.
+// TestRuleCompilerMemoryLimit checks that a rule is compiled only once, and that the cache is
+// bounded.
 func TestRuleCompilerMemoryLimit(t *testing.T) {
 	t.Parallel()
 	var compiler ruleCompiler

@@ -1,7 +1,7 @@
 // The instances that use a namespace: the rollout of each -rolling group, and all other instances.
 
 import {noAccess, namespaceHeader} from './tables.js'
-import {failureActions, pollFailures, suspectLines} from './failures.js'
+import {failureActions, pollFailures, causeLines} from './failures.js'
 import {statusBadges} from './status.js'
 import {conclusionOf, describeFailing, describeLockOut, describeProgress, failureTone, memberTones, needsAttention,
   plainReason, progressBar, reasonLines, rollbackCallout, stateBadge, toneOf} from './verdict.js'
@@ -110,7 +110,7 @@ function groupSummary(group, {rollbacks, known, isOpen, fold}) {
     isTroubled ? h('p.conclusion', {class: failureTone(group)}, conclusionOf(group))
       : h('p', {class: !isRolledBack && 'conclusion ' + (toneOf(state) ?? '')}, describeRollout(group, isRolledBack)),
     failing > 0 && !isLockedOut && h('p.error', describeFailing(group)),
-    !isRolledBack && suspectLines(group),
+    !isRolledBack && causeLines(group),
     isTroubled && failureActions(group),
     !isRolledBack && [progressBar(group), rollback],
     disclosure(idOf(group), reasonLines(group)),

@@ -1,6 +1,6 @@
 // Polls the rollouts of all namespaces, and renders the outages and those that have failed or paused.
 
-import {changeLines, changesOf, concernedLayers, conclusionOf, describeChange, mayBlameChange,
+import {changeLines, changesOf, concernedLayers, conclusionOf, describeChange, mayBeCausedByChange,
   needsAttention} from './verdict.js'
 import {loadOverview, layerOf, outside} from './programs.js'
 import {isConfigEvent, ignoreOutage} from './store.js'
@@ -151,7 +151,7 @@ function latestChangeLine({layers}) {
 }
 
 /** Renders the changes that may have to do with a failure. @param {Verdict} failure */
-export const suspectLines = failure => [changeLines(failure), failure.outage && latestChangeLine(failure)]
+export const causeLines = failure => [changeLines(failure), failure.outage && latestChangeLine(failure)]
 
 /**
  * Builds the request that returns the keys of a failed change to their last good values. If they
@@ -160,9 +160,9 @@ export const suspectLines = failure => [changeLines(failure), failure.outage && 
  */
 export async function lastGoodRequest(layer) {
   const from = `${layer.namespace}@${layer.goodAt}`, path = configPath(layer.namespace)
-  const suspects = new Set(changesOf(layer).flatMap(({keys}) => keys))
+  const candidates = new Set(changesOf(layer).flatMap(({keys}) => keys))
   const differing = (await getAll(path, {diff: from})).map(({key}) => key)
-  const keys = differing.filter(key => suspects.has(key) && key !== recipientsKey)
+  const keys = differing.filter(key => candidates.has(key) && key !== recipientsKey)
   return {method: 'PUT', path, query: {from, key: keys.length < differing.length ? keys : []}}
 }
 
@@ -230,8 +230,8 @@ export function restorableLayers(failure) {
     .map(({namespace, refused}) => ({namespace, refused, goodAt: refused[0].revision - 1}))
   const failedEarlier = failure.layers.filter(({blamed}) => blamed?.length && failure.state !== 'failed')
     .map(({namespace, blamed, goodAt}) => ({namespace, failed: blamed, goodAt}))
-  const suspects = mayBlameChange(failure) ? changedLayers(failure) : refusing.length ? refusing : failedEarlier
-  return suspects.filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
+  const candidates = mayBeCausedByChange(failure) ? changedLayers(failure) : refusing.length ? refusing : failedEarlier
+  return candidates.filter(({namespace, goodAt}) => goodAt && canEdit(namespace))
 }
 
 /** @param {Verdict} failure */

@@ -1,8 +1,8 @@
 // The part of a review that describes what happens to running applications, and offers to skip the
 // rollout.
 
-import {pollFailures, failuresIn, failureConclusion, restoreOffers, suspectLines} from './failures.js'
-import {blamedKeys, changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
+import {pollFailures, failuresIn, failureConclusion, restoreOffers, causeLines} from './failures.js'
+import {firstFailedKeys, changeLines, changesOf, describeFailing, describeLockOut, describeProgress, failureTone, groupName,
   reasonLines} from './verdict.js'
 import {loadInstances, describeImpact, isGroupLayer, isRolling, layerOf, listNames, restarts} from './programs.js'
 import {isAwaited} from './rollout.js'
@@ -65,13 +65,13 @@ const describeOpenRollout = group => callout('info',
   changeLines(group))
 
 const implicatesChange = failure =>
-  failure.state === 'failed' || ['lost', 'instance-failed'].includes(failure.cause) || blamedKeys(failure).length > 0
+  failure.state === 'failed' || ['lost', 'instance-failed'].includes(failure.cause) || firstFailedKeys(failure).length > 0
 
 /** Renders a failure. An outage is kept short, so that the diff and the offer to skip fit on a phone. */
 const describeFailure = (failure, offersRestore) => callout(failureTone(failure), h('p', failureConclusion(failure)),
-  !failure.outage && suspectLines(failure), offersRestore && h('div.row', restoreOffers(failure)),
+  !failure.outage && causeLines(failure), offersRestore && h('div.row', restoreOffers(failure)),
   disclosure(`review ${failure.actor} ${failure.idPrefix ?? failure.command}`,
-    failure.outage && suspectLines(failure), reasonLines(failure)))
+    failure.outage && causeLines(failure), reasonLines(failure)))
 
 /**
  * Asks the leader what it would do with a write. If the rollout is skipped, that includes why it would

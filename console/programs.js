@@ -28,7 +28,7 @@ export async function loadOverview(brief = true) {
   try {
     const [rollouts, {items: reports}] =
       await Promise.all([loadRollouts({brief}), getPolled('/programs', {brief, limit: 10000, stale: true})])
-    // Only the full list tells whether a failed report is overruled by a settled group.
+    // Only the full list tells whether a failed report is superseded by a settled group.
     const strays = outside([...rollouts.items, ...rollouts.lockedOut], reports.filter(isRolling))
     const needsAll = strays.some(({namespace}) => rollouts.settled.has(namespace))
     return {rollouts: needsAll ? await loadRollouts() : rollouts, reports}

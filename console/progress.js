@@ -92,10 +92,10 @@ function assess({ns, revision, before}, now) {
       goodAt: goodAt < revision && goodAt,
     }
   } else if (others.failed.length || others.isHarmful) {
-    const culprits = others.failed.length ? others.failed : others.gone
+    const troubled = others.failed.length ? others.failed : others.gone
     failure = {
       reason: describeReports(others.failed, others.gone),
-      goodAt: Math.min(...culprits.map(item => item.revision ?? 0), revision - 1),
+      goodAt: Math.min(...troubled.map(item => item.revision ?? 0), revision - 1),
       mayRecover: !others.failed.length,
     }
   }

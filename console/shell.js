@@ -3,7 +3,7 @@
 import {originOf} from './signin.js'
 import {assess, quorum, isReachable} from './cluster.js'
 import {awaitsUser} from './proposals.js'
-import {failureActions, failureConclusion, namespacesOf, suspectLines} from './failures.js'
+import {failureActions, failureConclusion, namespacesOf, causeLines} from './failures.js'
 import {failureTone, reasonLines} from './verdict.js'
 import {button, linkButton, firstFew, icon} from './components.js'
 import {state, on, describeRole, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
@@ -111,7 +111,7 @@ function failureNotice(failures) {
     const link = linkButton('Applications', viewHref('applications', ns),
       {kind: 'small', 'aria-label': 'Applications of ' + ns})
     return h('div.failure', {class: failureTone(failure)}, !isSingle && h('p', failureConclusion(failure)),
-      suspectLines(failure), reasonLines(failure), failureActions(failure, link))
+      causeLines(failure), reasonLines(failure), failureActions(failure, link))
   }
   return h('div', {id: 'failures', class: tone},
     notice(tone, conclusion, button('Details', () => showDetails(!showsDetails),

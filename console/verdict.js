@@ -86,7 +86,7 @@ export const plainReason = text => text
   .replace(/^(health|file) check/, name => name[0].toUpperCase() + name.slice(1))
 
 const changedKeys = ({layers}) => layers.flatMap(changesOf).flatMap(({keys}) => keys)
-export const blamedKeys = ({layers}) => layers.flatMap(({blamed = []}) => blamed).flatMap(({keys}) => keys)
+export const firstFailedKeys = ({layers}) => layers.flatMap(({blamed = []}) => blamed).flatMap(({keys}) => keys)
 
 /** @type {(verdict: Verdict) => [string, boolean]} */
 function meaningOf(verdict) {
@@ -109,9 +109,9 @@ function meaningOf(verdict) {
 
 /** Describes an outage, and what it means for any change. @param {Verdict} verdict */
 function describeOutage(verdict) {
-  const {state, command, layers} = verdict, blamed = new Set(blamedKeys(verdict))
+  const {state, command, layers} = verdict, failedKeys = new Set(firstFailedKeys(verdict))
   const pending = layers.flatMap(({changes = []}) => changes).flatMap(({keys}) => keys)
-  const keys = [...changedKeys(verdict), ...pending].filter(key => !blamed.has(key))
+  const keys = [...changedKeys(verdict), ...pending].filter(key => !failedKeys.has(key))
   const outage = `No instance of ${command} ${isDown(verdict) ? 'has stayed up' : 'passes its health check'}.`
   if (state === 'failed') return `${outage} ${meaningOf(verdict)[0]}`
   return keys.length ? `${outage} The change to ${listKeys(keys, 2)} has not been rolled out.` : outage
@@ -119,14 +119,14 @@ function describeOutage(verdict) {
 
 /** Describes what holds a group up, and any earlier failure that this would hide. @param {Verdict} verdict */
 export function conclusionOf(verdict) {
-  const {state, cause, outage} = verdict, keys = blamedKeys(verdict)
+  const {state, cause, outage} = verdict, keys = firstFailedKeys(verdict)
   const conclusion = outage ? describeOutage(verdict) : meaningOf(verdict)[0]
   const mentionsFailure = state === 'failed' || cause === 'lost' && !outage
   if (mentionsFailure || !keys.length) return conclusion
   return `${conclusion} The change to ${listKeys(keys, 2)} failed earlier, and is still stored.`
 }
 
-export const mayBlameChange = verdict => meaningOf(verdict)[1]
+export const mayBeCausedByChange = verdict => meaningOf(verdict)[1]
 
 /** Returns the changes that a verdict is about in one layer. @type {(layer: Layer) => Change[]} */
 export const changesOf = ({refused = [], failed, changes}) => [...refused, ...failed ?? changes ?? []]
