@@ -44,7 +44,7 @@ func installTool(t *testing.T, dir string, command ...string) {
 	t.Helper()
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GOBIN="+toolDir, "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"))
+	cmd.Env = append(developerEnv, "GOBIN="+toolDir, "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"))
 	if text, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%q failed: %v\n%s", command, err, text)
 	}

@@ -21,6 +21,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -61,6 +62,7 @@ func TestMain(m *testing.M) {
 	if id := os.Getenv("CONFMAN_NODE"); id != "" {
 		nodeMain(id)
 	}
+	unsetInherited()
 	unignoreSignals()
 	setParallel()
 	// By default the race detector delays the exit of every child process by a second.
@@ -88,8 +90,26 @@ func TestMain(m *testing.M) {
 // onMacOS selects what a portable test expects where the systems differ.
 const onMacOS = runtime.GOOS == "darwin"
 
-// developerEnv is the environment as it was before useEmptyHome. The go command needs it.
-var developerEnv = os.Environ()
+// developerEnv is the environment as it was before unsetInherited and useEmptyHome. Only commands
+// that build or download get it, because they need the developer's caches and proxy.
+var developerEnv = slices.Clip(os.Environ()) // so that append copies it
+
+// unsetInherited keeps this process and its children away from the developer's servers, credentials
+// and proxies. KUBECONFIG stays, for CONFMAN_KUBERNETES.
+func unsetInherited() {
+	const (
+		confman  = `CONFMAN_(URL|CA|(AGE_)?KEY(_FILE)?)`
+		platform = `ACTIONS_ID_TOKEN_.*|GITHUB_ACTIONS|KUBERNETES_SERVICE_.*|CREDENTIALS_DIRECTORY|NOTIFY_SOCKET`
+		tools    = `(CONSUL_|VAULT_|DOCKER_|PG|REDISCLI_|RQ_).*`
+		proxies  = `(?i:.*_proxy)`
+	)
+	unwanted := regexp.MustCompile("^(" + confman + "|" + platform + "|" + tools + "|" + proxies + ")$")
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); unwanted.MatchString(name) {
+			os.Unsetenv(name)
+		}
+	}
+}
 
 // useEmptyHome keeps this process and its children away from the developer's logins, private key
 // and cache.

@@ -471,6 +471,26 @@ func TestCIRun(t *testing.T) {
 	}
 }
 
+// TestCIDecoy checks that .ci/decoy.go fails if its command fails or contacts it.
+func TestCIDecoy(t *testing.T) {
+	t.Parallel()
+	requireTool(t, "curl")
+	decoy := filepath.Join(t.TempDir(), "decoy")
+	runOrFail(t, "go", "build", "-o", decoy, ".ci/decoy.go")
+	url, _ := newCountingServer(t, http.NotFound)
+	for script, wantOK := range map[string]bool{
+		"true":  true,
+		"false": false,
+		`curl --noproxy '*' "$CONFMAN_URL"; true`: false,
+		"curl " + url + "; true":                  false,
+		"curl --noproxy '*' " + url:               true,
+	} {
+		if out, err := exec.Command(decoy, "sh", "-c", script).CombinedOutput(); (err == nil) != wantOK {
+			t.Errorf("%s: got %q, %v; want success = %t", script, out, err, wantOK)
+		}
+	}
+}
+
 // TestReleaseTag checks that deploy/release refuses a tag that the binary does not report. To save
 // time, it releases a program that has only go.mod and the function version, and stops the script at
 // the next step, the manual page.
@@ -1175,7 +1195,7 @@ func buildStatic(dir, exe string, flags ...string) error {
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", exe)
 	cmd.Args = append(cmd.Args, flags...)
 	cmd.Dir = dir
-	cmd.Env = append(cmd.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	cmd.Env = append(developerEnv, "CGO_ENABLED=0", "GOGC=400")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w: %s", err, out)
 	}

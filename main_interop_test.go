@@ -628,7 +628,7 @@ func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []ma
 	workDir, n := t.TempDir(), fmt.Sprint(files)
 	run := func(name string, args ...string) []byte {
 		cmd := exec.Command(name, args...)
-		cmd.Dir, cmd.Env = workDir, append(os.Environ(), "A=", "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"), "GOWORK=off")
+		cmd.Dir, cmd.Env = workDir, append(developerEnv, "A=", "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"), "GOWORK=off")
 		out, err := cmd.Output()
 		if err != nil {
 			t.Logf("%s %q: %v", name, args, err)

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -375,6 +376,37 @@ func TestInvalidServerFlags(t *testing.T) {
 	}
 	if _, err := parseServerArgs([]string{"-join", "-config", file}); err != nil {
 		t.Errorf("-join with other nodes in the file: %v", err)
+	}
+}
+
+// TestInheritedVariables checks that tests, and so their child processes, do not see a developer's
+// servers, credentials and proxies.
+func TestInheritedVariables(t *testing.T) {
+	t.Parallel()
+	const value = "from-the-developer"
+	if os.Getenv("TEST_INHERITS") != "" {
+		for _, variable := range os.Environ() {
+			if name, ok := strings.CutSuffix(variable, "="+value); ok {
+				t.Errorf("%s is inherited", name)
+			}
+		}
+		if os.Getenv("CONFMAN_SEED") != "7" {
+			t.Error("CONFMAN_SEED is not inherited")
+		}
+		return
+	}
+
+	names := strings.Fields(`HTTP_PROXY https_proxy ALL_PROXY no_proxy CREDENTIALS_DIRECTORY NOTIFY_SOCKET CONSUL_HTTP_ADDR PGHOST`)
+	names = append(names, found(sources(t, false), `Getenv\("((?:CONFMAN|ACTIONS|GITHUB|KUBERNETES)_\w+)"\)`)...)
+	cmd := exec.Command(executable(t), "-test.run=^"+t.Name()+"$", "-test.parallel=1")
+	cmd.Env = append(os.Environ(), "TEST_INHERITS=1", "CONFMAN_SEED=7")
+	for _, name := range names {
+		if name != "CONFMAN_DEBUG" {
+			cmd.Env = append(cmd.Env, name+"="+value)
+		}
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, out)
 	}
 }
 

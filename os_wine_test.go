@@ -18,7 +18,11 @@ type wineShell struct{ *shell }
 func newWineShell(t *testing.T, n *node) wineShell {
 	requireTool(t, "wine")
 	s := wineShell{newShell(t, adminKey, n)}
-	runOrFail(t, "env", "GOOS=windows", "GOARCH=amd64", "go", "build", "-o", filepath.Join(s.dir, "confman.exe"), ".")
+	build := exec.Command("go", "build", "-o", filepath.Join(s.dir, "confman.exe"), ".")
+	build.Env = append(developerEnv, "GOOS=windows", "GOARCH=amd64")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v: %s", err, out)
+	}
 	s.env = append(s.env, "WINEPREFIX="+t.TempDir(), "WINEDEBUG=-all", "WINEDLLOVERRIDES=mscoree,mshtml=")
 	t.Cleanup(func() { s.script("wineserver -k; wineserver -w").Run() })
 

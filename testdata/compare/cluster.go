@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -89,6 +90,8 @@ func (c *cluster) startEtcd() error {
 
 func (c *cluster) startNode(binary string, args ...string) error {
 	cmd := exec.Command(binary, args...)
+	// Pass on only the settings of Go's runtime. Others may select a server or a proxy.
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return !strings.HasPrefix(v, "GO") })
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err

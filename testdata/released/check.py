@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from dump import Client, dump
-from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
+from harness import HERE, JSON, NODE_ENV, ROOT, build, cannot_run, cluster, require
 
 ADMIN_KEY = "k_admin"
 STRANGER = "age1uy0gkhza2rrju3w8qpgh6kend6n6k08l3w9cg7sw5jqklr2q04msmuya6e"
@@ -159,7 +159,9 @@ def check_backup(binary: Path, directory: Path, expected: JSON) -> Iterator[str]
     config_file.write_text(json.dumps(config))
 
     command = [binary, "-config", config_file, "-node", "node1", "-restore", "backup"]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        command, cwd=directory, env=NODE_ENV, capture_output=True, text=True, timeout=120
+    )
     if done.returncode != 0:
         yield f"-restore failed: {done.stderr}"
         return

@@ -17,6 +17,10 @@ ROOT = HERE.parent.parent
 
 JSON = Any
 
+# Nodes and requests use none of the developer's servers, credentials and proxies.
+NODE_ENV = {"PATH": os.environ["PATH"]}
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
+
 
 def cannot_run(reason: str) -> NoReturn:
     sys.exit(f"{sys.argv[0]}: cannot run: {reason}")
@@ -76,7 +80,9 @@ def cluster(binary: Path, directory: Path) -> Iterator[list[str]]:
         for node in nodes:
             command = [binary, "-config", "cluster.json", "-node", node["Id"]]
             with open(directory / f"{node['Id']}.log", "w") as log:
-                process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
+                process = subprocess.Popen(
+                    command, cwd=directory, env=NODE_ENV, stdout=log, stderr=log
+                )
             processes.append(process)
         for node, process in zip(nodes, processes, strict=True):
             wait_until_ready(node_url(node), process, directory / f"{node['Id']}.log")
