@@ -579,9 +579,12 @@ func (v rolloutVerdict) failedChanges() string {
 const maxNamedKeys = 10
 
 // restoreCommand returns the command that gives keys their values of a revision, however often they
-// have been written since.
-func restoreCommand(ns string, revision uint64, keys []string) string {
+// have been written since. The flags come first, because the keys may follow "--".
+func restoreCommand(ns string, revision uint64, keys []string, flags ...string) string {
 	command := fmt.Sprintf("confman undo %s@%d", ns, revision)
+	for _, flag := range flags {
+		command += " " + flag
+	}
 	if len(keys) > maxNamedKeys {
 		return command
 	}

@@ -374,6 +374,6 @@ func warnIfExposed(name string) bool {
 	}
 
 	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
-		name, info.Mode().Perm(), shellJoin([]string{name}))
+		name, info.Mode().Perm(), shellPath(name))
 	return true
 }

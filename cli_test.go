@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"go/build"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -370,6 +371,31 @@ func TestDoubleDash(t *testing.T) {
 		if got := strings.Join(words, " "); err != nil || got != want {
 			t.Errorf("confman %s: arguments %q, %v; want %q", line, got, err, want)
 		}
+	}
+}
+
+// TestSuggestedArguments checks that a key or a path in a suggested command stays one argument.
+func TestSuggestedArguments(t *testing.T) {
+	t.Parallel()
+	// An interactive shell expands ! between double quotes.
+	mustContain(t, shellArgs("it's!#"), `'it'\''s!#'`)
+
+	p := overridePlanner{ns: "web", isApproval: true}
+	mustContain(t, p.advice(7, []string{"-a"}), `undo web@7 -propose -- -a"`)
+
+	file := filepath.Join(t.TempDir(), "my files; x.json")
+	writeFile(t, file, sampleConfig)
+	if err := os.Chmod(file, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := parseServerArgs([]string{"-config", file})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var log strings.Builder
+	cfg.logWarnings(slog.New(slog.NewTextHandler(&log, nil)))
+	if want := "chmod o-rwx '" + file + "'"; !strings.Contains(log.String(), want) {
+		t.Errorf("got %q, want %q", log.String(), want)
 	}
 }
 

@@ -792,7 +792,7 @@ func (c *config) logWarnings(log *slog.Logger) {
 	hasClientSecret := slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
 	hasSecret := c.hasSecret() || hasPlaintextKey || hasClientSecret
 	if hasSecret && othersMay(c.file, othersRead) {
-		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+c.file)
+		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+shellPath(c.file))
 	}
 }
 

@@ -269,9 +269,25 @@ func shellArgs(args ...string) string {
 		words = []string{"--"}
 	}
 	for _, arg := range args {
-		words = append(words, shellQuote(arg))
+		words = append(words, shellWord(arg))
 	}
 	return strings.Join(words, " ")
+}
+
+// shellPath formats a path as an argument of a suggested command, which cannot take it for a flag.
+func shellPath(path string) string {
+	if strings.HasPrefix(path, "-") {
+		path = "./" + path
+	}
+	return shellWord(path)
+}
+
+// shellWord is shellQuote for an interactive shell, which expands ! between double quotes.
+func shellWord(v string) string {
+	if strings.Contains(v, "!") {
+		return "'" + strings.ReplaceAll(v, "'", `'\''`) + "'"
+	}
+	return shellQuote(v)
 }
 
 // shellQuote quotes v so that a shell reads it literally and executes nothing.

@@ -80,7 +80,7 @@ func (c *certReloader) reload() error {
 	c.log.Info("API certificate loaded",
 		"subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
 	if othersMay(c.keyFile, 0o007) {
-		c.log.Warn("the API's private key is world-readable; run chmod o= " + c.keyFile)
+		c.log.Warn("the API's private key is world-readable; run chmod o= " + shellPath(c.keyFile))
 	}
 	return nil
 }

@@ -163,6 +163,14 @@ func TestCertificateErrors(t *testing.T) {
 			t.Errorf("mode %o: got %v and log %q, want warning %t", mode, err, log.String(), warns)
 		}
 	}
+	spaced := key + " copy"
+	writeFile(t, spaced, text(t, key))
+	if err := os.Chmod(spaced, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := newCertReloader(cert, spaced, logger); err != nil || !strings.Contains(log.String(), "chmod o= '"+spaced+"'") {
+		t.Errorf("got %v and log %q, want a chmod of the quoted path", err, log.String())
+	}
 	api, err := newCertReloader(cert, key, logger)
 	if err != nil {
 		t.Fatal(err)
