@@ -58,21 +58,58 @@ func TestLoginFileOwnedByRoot(t *testing.T) {
 		t.Errorf("symlink target: got %q, %v; want the API key", data, err)
 	}
 
-	exe := filepath.Join(s.dir, "confman") // a path that other users can execute
-	if err := os.Link(s.command().Path, exe); err != nil {
-		t.Fatal(err)
-	}
-	for path := s.dir; path != os.TempDir() && path != "/"; path = filepath.Dir(path) {
-		if err := os.Chmod(path, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	cmd := s.command("get", "web")
-	cmd.Path = exe
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-	out, err := cmd.CombinedOutput()
-	if want := `sudo chown -R "$(id -u)" ` + dir; err == nil || !strings.Contains(string(out), want) {
+	runOrFail(t, "chown", "65534", filepath.Dir(dir))
+	out, err := s.runAsNobody("get", "web")
+	if want := `sudo chown -R "$(id -u)" ` + dir; err == nil || !strings.Contains(out, want) {
 		t.Errorf("get: got %q, %v; want an error with %q", out, err, want)
+	}
+}
+
+// runAsNobody runs the CLI as user 65534, who is also in group 0, as on OpenShift.
+func (s *shell) runAsNobody(args ...string) (output string, err error) {
+	s.tb.Helper()
+	cmd := s.command(args...)
+	cmd.Path = filepath.Join(s.dir, "confman.test") // a path that other users can execute
+	if !fileExists(cmd.Path) {
+		runOrFail(s.tb, "ln", executable(s.tb), cmd.Path)
+		runOrFail(s.tb, "chmod", "755", s.dir, filepath.Dir(s.dir))
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534, Groups: []uint32{0}}}
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+// TestChownAdvice checks that an error advises chown only for a directory that is Confman's own.
+func TestChownAdvice(t *testing.T) {
+	t.Parallel()
+	n := sharedCluster(t).leader()
+	n.put(t, "chown-advice", "A", "1")
+	const edit = "edit chown-advice -y"
+	login := "login " + n.url + "/#key=" + adminKey
+	for name, tc := range map[string]struct{ setup, args, want string }{
+		"home of root":           {"true", login, ""},
+		"no cache":               {"true", edit, ""},
+		"closed parent":          {"mkdir -m 700 config", login, ""},
+		"logins of another user": {"mkdir -p config/confman; chown -R 65533 config", login, ""},
+		"mounted private key":    {"mkdir -p config/confman; chown 65534 config; mkdir -m 700 run", "-keygen age", ""},
+		"closed data directory":  {"mkdir -m 700 home", "-data home", ""},
+		"no node's directory":    {"mkdir etc; mkdir -m 700 etc/private", "-data . -node etc", ""},
+		"logins":                 {"mkdir -p config/confman; chown 65534 config", login, "config/confman"},
+		"drafts":                 {"mkdir -p cache/confman; chown 65534 cache", edit, "cache/confman"},
+	} {
+		s := newShell(t, adminKey, n)
+		s.env = append(s.env, "VISUAL=true", "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "run", "age.key"))
+		runOrFail(t, "env", "-C", s.dir, "sh", "-ec", "umask 022; "+tc.setup)
+		out, err := s.runAsNobody(strings.Fields(tc.args)...)
+		if err == nil || !strings.Contains(out, "permission denied") {
+			t.Errorf("%s: got %q, %v; want a permission error", name, out, err)
+		}
+		if tc.want == "" && strings.Contains(out, "chown ") {
+			t.Errorf("%s: got %q, want no chown", name, out)
+		}
+		if tc.want != "" && !strings.HasSuffix(out, `"$(id -u)" `+filepath.Join(s.dir, tc.want)+"\n") {
+			t.Errorf("%s: got %q, want a chown of %s", name, out, tc.want)
+		}
 	}
 }
 

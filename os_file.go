@@ -352,16 +352,23 @@ func syncFile(path string) error {
 	return f.Sync()
 }
 
-// withChownHint adds advice to a permission error in one of the user's own directories. The usual
-// cause is that "sudo confman login" created the directory as root.
+// withChownHint adds advice to a permission error in dir, if that is in Confman's part of the
+// user's own configuration or cache. The usual cause is that "sudo confman login" created it.
 func withChownHint(dir string, err error) error {
 	if isWindows || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	for !fileExists(dir) && dir != filepath.Dir(dir) {
-		dir = filepath.Dir(dir)
+	for _, userDir := range []func() (string, error){os.UserConfigDir, os.UserCacheDir} {
+		parent, dirErr := userDir()
+		if dirErr != nil || ownedByOtherUser(parent) { // /etc/confman, for one, is not the user's
+			continue
+		}
+		own := filepath.Join(parent, "confman")
+		if strings.HasPrefix(dir+"/", own+"/") && fileExists(own) {
+			return fmt.Errorf(`%w; if it was created with sudo, run: sudo chown -R "$(id -u)" %s`, err, shellPath(own))
+		}
 	}
-	return fmt.Errorf(`%w; if it was created with sudo, run: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
+	return err
 }
 
 // globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it

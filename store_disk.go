@@ -354,26 +354,27 @@ func mkdirSync(dir string) error {
 // checkDirAccess returns an error if dir contains files that this user cannot read. Opening one of
 // them would fail too, but without explaining the fix.
 func checkDirAccess(dir string) error {
-	top := dir
-	_, err := os.Stat(dir)
-	if errors.Is(err, fs.ErrPermission) {
-		top = filepath.Dir(dir)
-	} else {
-		err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			switch {
-			case errors.Is(err, fs.ErrNotExist):
-				return nil
-			case err != nil:
-				return err
-			case d.Name() == "lost+found": // dir is the root of a volume
-				return fs.SkipDir
-			}
-			return checkReadable(path)
-		})
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrPermission) {
+		// Advise no command, because the parent may be a home, or hold another application's data.
+		return fmt.Errorf("%w; run the node as a user who can enter %s, or choose another directory with -data", err, filepath.Dir(dir))
 	}
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			return nil
+		case err != nil:
+			return err
+		case d.Name() == "lost+found": // dir is the root of a volume
+			return fs.SkipDir
+		}
+		return checkReadable(path)
+	})
 	if isWindows || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
+	if _, lockErr := os.Stat(filepath.Join(dir, "lock")); errors.Is(lockErr, fs.ErrNotExist) {
+		return err // no node has run here
+	}
 	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
-		err, os.Getuid(), os.Getgid(), shellQuote(top))
+		err, os.Getuid(), os.Getgid(), shellPath(dir))
 }

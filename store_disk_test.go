@@ -191,30 +191,28 @@ func TestDataDirOwnedByRoot(t *testing.T) {
 			t.Fatalf("%s: %v: %s", command, err, out)
 		}
 	}
-	for _, top := range []string{"data", "data/node1"} { // the first directory that root creates
-		c := newCluster(t, 1)
-		n := c.nodes[0]
-		binary := filepath.Join(c.dir, "confman")
-		shell(fmt.Sprintf("cp %s %s && mkdir -p %s && chown -R %s %s", exe, binary, filepath.Join(c.dir, filepath.Dir(top)), user, filepath.Dir(c.dir)))
-		n.start()
-		c.waitReady()
-		n.put(t, "app", "k", "v")
-		n.stop()
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	binary := filepath.Join(c.dir, "confman")
+	shell(fmt.Sprintf("cp %s %s && mkdir -p %s && chown -R %s %s", exe, binary, filepath.Join(c.dir, "data"), user, filepath.Dir(c.dir)))
+	n.start()
+	c.waitReady()
+	n.put(t, "app", "k", "v")
+	n.stop()
 
-		n.exe = "setpriv"
-		n.args = append([]string{"--reuid=65534", "--regid=65534", "--clear-groups", binary}, n.args...)
-		n.start()
-		line := n.waitForFailure(t)
-		_, command, ok := strings.Cut(line, "run as root: ")
-		if want := "chown -R " + user + " " + filepath.Join(c.dir, top); !ok || command != want {
-			t.Fatalf("got %q, want %q", line, want)
-		}
-		shell(command)
-		n.start()
-		c.waitReady()
-		if e := n.get(t, "app", "k"); e.Value != "v" {
-			t.Errorf("got value %q, want v", e.Value)
-		}
+	n.exe = "setpriv"
+	n.args = append([]string{"--reuid=65534", "--regid=65534", "--clear-groups", binary}, n.args...)
+	n.start()
+	line := n.waitForFailure(t)
+	_, command, ok := strings.Cut(line, "run as root: ")
+	if want := "chown -R " + user + " " + filepath.Join(c.dir, "data", "node1"); !ok || command != want {
+		t.Fatalf("got %q, want %q", line, want)
+	}
+	shell(command)
+	n.start()
+	c.waitReady()
+	if e := n.get(t, "app", "k"); e.Value != "v" {
+		t.Errorf("got value %q, want v", e.Value)
 	}
 }
 
