@@ -203,6 +203,41 @@ grep "cp -r $PWD/data/node1 /var/lib/confman/node1" output
 `)
 }
 
+// TestOutputOwnedByOtherUser checks which files of other users and groups -o and -file replace.
+func TestOutputOwnedByOtherUser(t *testing.T) {
+	t.Parallel()
+	n := sharedCluster(t).leader()
+	n.put(t, "other-owner", "A", "1")
+	s := newShell(t, adminKey, n)
+	runOrFail(t, "chown", "65534", s.dir)
+	file := filepath.Join(s.dir, "app.env")
+	for _, tc := range []struct{ owner, mode, wantOwner, wantErr string }{
+		{"0:0", "660", "65534:0", ""},
+		{"0:65534", "664", "65534:65534", ""},
+		{"0:0", "640", "0:0", "permission denied"},
+		{"0:65532", "666", "0:65532", "GID 65532"},
+		{"65534:65532", "660", "65534:65532", "GID 65532"},
+		{"65533:0", "660", "65533:0", "UID 65533"},
+	} {
+		for _, args := range []string{"get other-owner -o app.env", "run -once -file app.env -mode 0" + tc.mode + " other-owner"} {
+			writeFile(t, file, "old")
+			runOrFail(t, "chown", tc.owner, file)
+			runOrFail(t, "chmod", tc.mode, file)
+			out, err := s.runAsNobody(strings.Fields(args)...)
+			wantReplaced := tc.wantErr == ""
+			if (err == nil) != wantReplaced || !strings.Contains(out, tc.wantErr) {
+				t.Errorf("%s with %+v: got %q, %v", args, tc, out, err)
+			}
+			if got := text(t, file); strings.Contains(got, "A=1") != wantReplaced {
+				t.Errorf("%s with %+v: the file holds %q", args, tc, got)
+			}
+			if got := runOrFail(t, "stat", "-c", "%u:%g %a", file); got != tc.wantOwner+" "+tc.mode {
+				t.Errorf("%s with %+v: got owner and mode %s", args, tc, got)
+			}
+		}
+	}
+}
+
 // TestInitGrowsToCluster turns a trial server into a production server and then into a three-node
 // cluster, using only the commands that init prints (at most two per machine). Existing logins and
 // running applications must keep working throughout.

@@ -284,7 +284,7 @@ func resolveSymlinks(name string) string {
 }
 
 // checkReplaceable returns the file at path, or nil if there is none. It fails unless that is a
-// regular file without hard links, which is writable or has the mode that the user asked for.
+// regular file without hard links, which is writable, or is the user's and has the requested mode.
 func checkReplaceable(path string, mode fs.FileMode) (fs.FileInfo, error) {
 	old, err := os.Stat(path)
 	switch {
@@ -296,7 +296,7 @@ func checkReplaceable(path string, mode fs.FileMode) (fs.FileInfo, error) {
 		return nil, errors.New("not a regular file")
 	case hasHardLinks(old):
 		return nil, errors.New("its other hard links would keep the old contents")
-	case mode != 0 && old.Mode() == mode: // as with -mode 0400
+	case mode != 0 && old.Mode() == mode && !ownedByOtherUser(path): // as with -mode 0400
 		return old, nil
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0) // a rename would ignore the file's permissions

@@ -7,6 +7,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"math"
 	"os"
@@ -123,17 +124,32 @@ func ownedByOtherUser(path string) bool {
 	return uid != 0 && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
 }
 
-// copyPermissions gives f the owner, mode and ACL of the file at path, which old describes.
-func copyPermissions(f *os.File, path string, old fs.FileInfo) error {
+// copyOwner gives f the owner and group of old. If the owner is root, the group is enough, because
+// root loses no access.
+func copyOwner(f *os.File, old fs.FileInfo) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
 	want, have := old.Sys().(*syscall.Stat_t), info.Sys().(*syscall.Stat_t)
-	if want.Uid != have.Uid || want.Gid != have.Gid {
-		if err := f.Chown(int(want.Uid), int(want.Gid)); err != nil {
-			return err
+	// These errors wrap nothing, because stagedFile.wrap would report only the cause.
+	if want.Uid != have.Uid {
+		if err := f.Chown(int(want.Uid), -1); err != nil && want.Uid != 0 {
+			return fmt.Errorf("cannot keep its owner, UID %d: %v; run as that user, or choose another file", want.Uid, errors.Unwrap(err))
 		}
+	}
+	if want.Gid != have.Gid {
+		if err := f.Chown(-1, int(want.Gid)); err != nil {
+			return fmt.Errorf("cannot keep its group, GID %d: %v; give it one of this user's groups", want.Gid, errors.Unwrap(err))
+		}
+	}
+	return nil
+}
+
+// copyPermissions gives f the owner, mode and ACL of the file at path, which old describes.
+func copyPermissions(f *os.File, path string, old fs.FileInfo) error {
+	if err := copyOwner(f, old); err != nil {
+		return err
 	}
 
 	const aclAttr = "system.posix_acl_access" // where Linux stores the ACL
