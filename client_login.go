@@ -404,7 +404,14 @@ func updateLogins(update func([]savedLogin) []savedLogin) error {
 	if err != nil {
 		return err
 	}
-	return withChownHint(filepath.Dir(path), writeFileSync(resolveSymlinks(path), append(data, '\n')))
+	err = fileOptions{private: true}.replace(resolveSymlinks(path), func(f *os.File) error {
+		if old, err := os.Stat(path); err == nil {
+			_ = copyOwner(f, old) // for "sudo -E"; any other user can only take the file over
+		}
+		_, err := f.Write(append(data, '\n'))
+		return err
+	})
+	return withChownHint(filepath.Dir(path), err)
 }
 
 // findLogin returns the login for which the user specified all of urls. Requiring all of them keeps

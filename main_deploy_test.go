@@ -162,6 +162,21 @@ func TestDataDirOwnedByOtherUser(t *testing.T) {
 	}
 }
 
+// TestLoginFileKeepsOwner checks that root, as under "sudo -E", leaves servers.json to its owner.
+func TestLoginFileKeepsOwner(t *testing.T) {
+	t.Parallel()
+	link := sharedCluster(t).leader().url + "/#key=" + adminKey
+	s := newHomeShell(t)
+	s.wantExit(0, "", "login "+link)
+	file := filepath.Join(configDirIn(s.dir), "confman", "servers.json")
+	runOrFail(t, "chown", "65534:65533", file)
+	runOrFail(t, "chmod", "644", file)
+	s.wantExit(0, "", "login "+link)
+	if got, want := runOrFail(t, "stat", "-c", "%u:%g %a", file), "65534:65533 600"; got != want {
+		t.Errorf("got owner and mode %s, want %s", got, want)
+	}
+}
+
 // TestInitAfterStandalone checks that init suggests a local address, preserves the data and ports
 // of a standalone server, and explains how to move trial data to the packaged service.
 func TestInitAfterStandalone(t *testing.T) {

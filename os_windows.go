@@ -73,6 +73,8 @@ func hasHardLinks(fs.FileInfo) bool { return false }
 
 func ownedByOtherUser(string) bool { return false }
 
+func copyOwner(*os.File, fs.FileInfo) error { return nil }
+
 // copyPermissions gives f the ACL of the file at path, in place of the one that it has inherited.
 func copyPermissions(f *os.File, path string, _ fs.FileInfo) error {
 	const parts = windows.DACL_SECURITY_INFORMATION
