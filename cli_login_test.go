@@ -301,6 +301,7 @@ func TestAmbiguousServer(t *testing.T) {
 	if err := os.MkdirAll(nodeDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
+	writeFile(t, filepath.Join(nodeDir, "lock"), "")
 	writeFile(t, filepath.Join(nodeDir, adminKeyFile), wrongKey)
 	writeFile(t, filepath.Join(nodeDir, addressFile), fmt.Sprint("http://127.0.0.1:", freePort(t)))
 	s.mustFail(1, "started in this directory (set CONFMAN_URL", "set", "ambiguous", "A=3")

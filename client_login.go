@@ -185,10 +185,18 @@ type localServer struct {
 
 var errForeignDataDir = errors.New("belongs to another user; run confman as that user or with sudo, or set CONFMAN_KEY")
 
+// isNodeDir reports whether dir has the files of a node, or of one that is creating its Raft log.
+func isNodeDir(dir string) bool {
+	has := func(name string) bool { return fileExists(filepath.Join(dir, name)) }
+	hasStarted := has("lock") && has(addressFile)
+	return hasStarted || has("raft.db")
+}
+
 // findLocalServer looks for a single node in a data directory. It returns the zero value if there
 // is none.
 func findLocalServer(dataDir string) (localServer, error) {
 	keyFiles := globIn(dataDir, "*/"+adminKeyFile)
+	keyFiles = slices.DeleteFunc(keyFiles, func(file string) bool { return !isNodeDir(filepath.Dir(file)) })
 	if len(keyFiles) == 0 {
 		if _, err := os.ReadDir(dataDir); errors.Is(err, os.ErrPermission) {
 			return localServer{}, fmt.Errorf("%s %w", dataDir, errForeignDataDir)
