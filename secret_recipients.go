@@ -101,6 +101,17 @@ func isPublicKey(key string) bool {
 	return err == nil
 }
 
+func isPostQuantum(key string) bool { return strings.HasPrefix(key, "age1pq1") }
+
+// mixesKeyKinds reports whether a list has both post-quantum and classic public keys, to which age
+// refuses to encrypt.
+func mixesKeyKinds(list []string) bool {
+	isClassic := func(key string) bool { return !isPostQuantum(key) }
+	return slices.ContainsFunc(list, isPostQuantum) && slices.ContainsFunc(list, isClassic)
+}
+
+const oneKeyKindAdvice = `use one kind, such as the classic keys that "confman -keygen age" generates`
+
 // usableKeys returns the public keys among the entries of a list, up to maxRecipients. The error
 // explains why that is not all of them.
 func usableKeys(list []string) (keys []string, err error) {
