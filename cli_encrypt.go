@@ -420,13 +420,11 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	if err != nil {
 		return nil, err
 	}
-	choices, consequence := defaultYes, "You and your applications can still read them."
-	switch {
-	case !file.isNew && !recipients.isStored():
+	choices := defaultYes
+	consequence := fmt.Sprintf("Only these recipients can then read them: %s.", recipients.describe())
+	if !file.isNew && !recipients.isStored() {
 		choices = yesOrNo
-		consequence = fmt.Sprintf("Applications that use %s will need a private key to start.", ns)
-	case recipients.isStored() && !recipients.includesUser():
-		consequence = fmt.Sprintf("The recipients of %s can still read them, but you cannot.", ns)
+		consequence += fmt.Sprintf(" Applications that use %s will need a private key to start.", ns)
 	}
 	yes, err := promptOnTTY(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, consequence), choices)
 	if err != nil || !yes {

@@ -24,7 +24,7 @@ type recipientSet struct {
 	keys       []age.Recipient
 	always     []string          // the public keys of "always", recipients or not
 	isManaged  bool              // they come from sharing rules
-	names      map[string]string // of the public keys of sharing rules
+	names      map[string]string // by public key; empty if unknown
 	lastChange string            // ", last changed by ...", if known
 	initial    string            // the AGE_RECIPIENTS to store, if the namespace has none yet
 }
@@ -47,10 +47,10 @@ func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r
 	r = recipientSet{ns: ref.ns, always: current.Always, isManaged: current.Managed}
 	if r.isManaged {
 		list, r.lastChange = strings.Join(current.publicKeys(), " "), ", as sharing rules require"
-		r.names = map[string]string{}
-		for _, to := range current.Recipients {
-			r.names[to.PublicKey] = to.Name
-		}
+	}
+	r.names = map[string]string{}
+	for _, to := range current.Recipients {
+		r.names[to.PublicKey] = to.Name
 	}
 	if list == "" {
 		e, err := c.getEntry(ctx, ref, recipientsKey)
@@ -143,6 +143,20 @@ func (r recipientSet) warnGains(previous map[string]entry) {
 func (r recipientSet) includesUser() bool {
 	own, _ := ownPublicKeys()
 	return containsAny(r.publicKeys(), own)
+}
+
+// describe names who could decrypt a secret that the user enters on a terminal.
+func (r recipientSet) describe() string {
+	var names []string
+	startsWithUser := !r.isStored() && !inContainer() // see startingWithUser
+	if startsWithUser || r.includesUser() {
+		names = append(names, "you")
+	}
+	own, _ := ownPublicKeys()
+	for _, key := range withoutStrings(r.publicKeys(), own) {
+		names = append(names, access{Name: r.names[key], Abbreviation: abbreviateKey(key)}.String())
+	}
+	return cmp.Or(joinFirst(names, 10), "nobody")
 }
 
 // check returns an error if there are no recipients.

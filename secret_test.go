@@ -311,6 +311,32 @@ func TestOfferEncryption(t *testing.T) {
 	s.mustFail(1, "namespace pod", "get", "pod")
 }
 
+// TestOfferNamesRecipients checks that the offer to encrypt shows who could then decrypt.
+func TestOfferNamesRecipients(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, startCluster(t, 1).nodes...)
+	s.resetHome()
+	s.mustRun("share", "-always", "*", "spare", newIdentity(t).Recipient().String(), "-y")
+	s.mustRun("share", "-always", "*-production", "hosts", newIdentity(t).Recipient().String(), "-y")
+	s.mustRun("set", "existing", "PORT=1")
+	check := func(ns, key string, want ...string) {
+		t.Helper()
+		s.writeText("app.env", key+"=hunter2\n")
+		out := s.wantInTerminal(0, "(sealed)", replyTo("Encrypt them?", "y\n"), "import", ns, "app.env")
+		_, prompt, _ := strings.Cut(out, "Encrypt them?")
+		prompt, _, _ = strings.Cut(prompt, "/n]")
+		if got := found(prompt, `\b(you|hosts|spare)\b`); !slices.Equal(got, want) {
+			t.Errorf("%s in %s: the prompt %q names %q, want %q", key, ns, prompt, got, want)
+		}
+	}
+
+	check("base", "DB_PASSWORD", "spare", "you") // generates the private key
+	check("base", "SMTP_PASS", "spare", "you")
+	check("common", "DB_PASSWORD", "spare", "you")
+	check("existing", "DB_PASSWORD", "spare", "you")
+	check("shop-production", "DB_PASSWORD", "hosts", "spare")
+}
+
 // Tests of labels, and of the guarantee that re-encryption adds only recipients who were named.
 
 func armored(raw string) string {
