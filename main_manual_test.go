@@ -176,6 +176,35 @@ sed -i s/10.0.1.10/10.0.1.20/ "$printed"
 	})
 }
 
+// TestManualApprovalsAfterAccess follows the two guides on one server. Every command of the second
+// must succeed, and Ana must keep her grants and need no other API key.
+func TestManualApprovalsAfterAccess(t *testing.T) {
+	t.Parallel()
+	start, rest, _ := strings.Cut(text(t, "docs/access.md"), "\n## Give existing hosts")
+	blocks := slices.DeleteFunc(manualBlocks(t, "docs/access.md"), func(b manualBlock) bool {
+		return b.line > strings.Count(start, "\n")
+	})
+
+	script := "set -e\n"
+	// The rest of the first guide waits for rollouts, so only take the names of its API keys.
+	for _, name := range found(rest, `confman key add (\S+)`) {
+		script += "confman key add " + name + "\n"
+	}
+	for _, b := range manualBlocks(t, "docs/approvals.md") {
+		script += b.text
+	}
+	// The reader skips one command, Ana uses her login, and proposals have other IDs.
+	for pattern, replacement := range map[string]string{
+		`confman key add ana .*`: "",
+		`ana\(\) .*`:             `ana() (onLaptopOf ana; confman "$@")`,
+		`approve \d+`:            `approve $(bo proposals | awk 'NR == 2 {print $1}')`,
+	} {
+		script = regexp.MustCompile(pattern).ReplaceAllLiteralString(script, replacement)
+	}
+	script += "ana set shop-dev POOL=5\n"
+	runBlocks(t, append(blocks, manualBlock{text: script}), pageSetup["docs/access.md"])
+}
+
 // runBlocks runs the setup script and then the blocks in new Linux namespaces. It returns the
 // output of each block.
 func runBlocks(t *testing.T, blocks []manualBlock, setup string) (outputs []string) {
