@@ -529,7 +529,7 @@ func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedVa
 		}
 	}
 	if ambiguous != nil {
-		notes = append(notes, "keys that share a variable name can be read as files, but not as variables: "+joinKeys(ambiguous))
+		notes = append(notes, "keys that share a variable name cannot be read as variables: "+joinKeys(ambiguous))
 	}
 	if hidden != nil {
 		notes = append(notes, "keys share a variable name, so wherever variables are used, "+joinKeys(hidden)+
