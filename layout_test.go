@@ -61,7 +61,10 @@ func TestCommandsUseClient(t *testing.T) {
 	t.Parallel()
 	inspectSource(t, func(file string, decl ast.Decl) {
 		found := mentions(decl, "http", "url", "apiRequest", "apiResponse", "newRequest", "newGetRequest")
-		if found != nil {
+		if file == "run_probe.go" { // its request goes to the application
+			found = withoutStrings(found, []string{"http", "url"})
+		}
+		if len(found) > 0 {
 			t.Errorf("%s uses %v; add a method to client.go instead", file, found)
 		}
 	}, "cli.go", "cli_*.go", "run.go", "run_*.go", "sync.go", "sync_*.go")

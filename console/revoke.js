@@ -40,7 +40,7 @@ async function instanceSteps(principal) {
   ]
 }
 
-/** Renders the steps for the current secrets that the holder of an API key wrote. See cli_key_rm.go. */
+/** Renders the steps for the current secrets that the holder of an API key wrote. See cli_key.go. */
 async function secretSteps({principal, through, issuer, claims}) {
   const secrets = await getAll('/secrets', {limit: 10000})
   if (!secrets.length) return []
