@@ -22,23 +22,23 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// A role is a level of access. Each role includes the ones before it, except that only app itself
+// A role is a level of access. Each role includes the ones before it, except that only roleApp
 // causes a rollback; see grants.isApp.
 type role int
 
 const (
-	public   role = iota // no credentials required
-	reader               // read-only
-	app                  // a reader whose -rolling instances have a rejected change rolled back
-	proposer             // a reader who may write with ?propose
-	approver             // a proposer who may apply the proposals of others
-	admin                // read and write
+	rolePublic   role = iota // no credentials required
+	roleReader               // read-only
+	roleApp                  // a reader whose -rolling instances have a rejected change rolled back
+	roleProposer             // a reader who may write with ?propose
+	roleApprover             // a proposer who may apply the proposals of others
+	roleAdmin                // read and write
 )
 
-var rolesByName = map[string]role{"reader": reader, "app": app, "admin": admin}
+var rolesByName = map[string]role{"reader": roleReader, "app": roleApp, "admin": roleAdmin}
 
 // listedRoles are those that an API key has only through a list, and never as its Role.
-var listedRoles = map[string]role{"proposer": proposer, "approver": approver}
+var listedRoles = map[string]role{"proposer": roleProposer, "approver": roleApprover}
 
 // A grant is a role in a set of namespaces.
 type grant struct {
@@ -58,7 +58,7 @@ func (g grant) coversAll(need role) bool {
 	if g.Namespaces == nil {
 		return true
 	}
-	return need == reader && slices.Contains(g.Namespaces, "*")
+	return need == roleReader && slices.Contains(g.Namespaces, "*")
 }
 
 // grants are the permissions of a caller or an API key, most privileged first.
@@ -73,7 +73,7 @@ func (gs grants) can(need role, ns string) bool {
 // isApp reports whether the holder has exactly the role app in ns. An admin's instances cause no
 // rollback, because nobody chose that when they gave it the role.
 func (gs grants) isApp(ns string) bool {
-	return slices.ContainsFunc(gs, func(g grant) bool { return g.role() == app && g.Namespaces.match(ns) })
+	return slices.ContainsFunc(gs, func(g grant) bool { return g.role() == roleApp && g.Namespaces.match(ns) })
 }
 
 // canEverywhere reports whether the holder has the role in all namespaces, as cluster-wide

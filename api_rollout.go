@@ -21,7 +21,7 @@ const rolloutsPath = "/api/v1/rollouts"
 // The timing and the limits on which both the leader and its clients rely.
 const (
 	checkInInterval  = 2 * time.Second
-	memberOverdue    = 3 * time.Second // silence after which an instance is offered no turn
+	instanceOverdue  = 3 * time.Second // silence after which an instance is offered no turn
 	leaderWarmUp     = 3 * time.Second // how long a new leader listens before it knows every group
 	decisionInterval = 250 * time.Millisecond
 
@@ -338,8 +338,8 @@ type rolloutVerdict struct {
 	FailingReason string `json:"failingReason,omitzero"` // why the oldest of them fails
 	Outage        bool   `json:"outage,omitzero"`        // the group is down; see isInOutage
 
-	Members []memberVerdict     `json:"members,omitzero"` // the oldest, up to maxListedMembers
-	Tally   map[memberStage]int `json:"tally,omitzero"`   // all members, counted by stage
+	Members []instanceVerdict     `json:"members,omitzero"` // the oldest, up to maxListedInstances
+	Tally   map[instanceStage]int `json:"tally,omitzero"`   // all members, counted by stage
 
 	HiddenChanges bool `json:"hiddenChanges,omitzero"` // a layer that is not in Layers has changed
 
@@ -386,21 +386,21 @@ const (
 	causeCannotStore    stopCause = "cannot-store"
 )
 
-// A memberVerdict is the state of one instance in a rollout.
-type memberVerdict struct {
-	ID    string      `json:"id"`
-	Name  string      `json:"name"`
-	State memberStage `json:"state"`
+// An instanceVerdict is the state of one instance in a rollout.
+type instanceVerdict struct {
+	ID    string        `json:"id"`
+	Name  string        `json:"name"`
+	State instanceStage `json:"state"`
 }
 
-// A memberStage sums up a memberState for people.
-type memberStage string
+// An instanceStage sums up an instanceState for people.
+type instanceStage string
 
 const (
-	stagePassed  memberStage = "passed"
-	stageTrying  memberStage = "trying"
-	stageWaiting memberStage = "waiting"
-	stageFailed  memberStage = "failed"
+	stagePassed  instanceStage = "passed"
+	stageTrying  instanceStage = "trying"
+	stageWaiting instanceStage = "waiting"
+	stageFailed  instanceStage = "failed"
 )
 
 // A layerVerdict is the part of a verdict that only the readers of one layer may see.

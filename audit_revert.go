@@ -355,7 +355,7 @@ func (s *server) proposeRevert(rev uint64) error {
 func (s *server) listReverts(c *request) error {
 	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
 		for _, r := range v.activeReverts(p.fromRevision()) {
-			if !c.caller.can(reader, r.Namespace) {
+			if !c.caller.can(roleReader, r.Namespace) {
 				continue
 			}
 			keys := slices.Sorted(maps.Keys(r.Keys))
@@ -383,11 +383,11 @@ func (s *server) cancelRevert(c *request) error {
 	}
 
 	isActive := len(active) > 0 && active[0].revision == rev
-	if !isActive || !c.caller.can(reader, active[0].Namespace) {
+	if !isActive || !c.caller.can(roleReader, active[0].Namespace) {
 		return noRevertError(rev)
 	}
 	ns := active[0].Namespace
-	if !c.caller.can(admin, ns) {
+	if !c.caller.can(roleAdmin, ns) {
 		return errForbidden.errorf("admin role required for namespace %s", ns)
 	}
 	if err := checkUntagged(c.r, true); err != nil {

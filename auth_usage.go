@@ -189,7 +189,7 @@ func (u *usageLog) record(who caller, namespaces []string, existed func(ns strin
 		u.lastUsed[k.usageID()] = now
 		name := cmp.Or(k.Name, k.Principal)
 		for _, ns := range namespaces {
-			isAllowed := k.User != nil || k.caller.can(reader, ns)
+			isAllowed := k.User != nil || k.caller.can(roleReader, ns)
 			if !isAllowed {
 				continue
 			}
@@ -495,7 +495,7 @@ func (s *server) listReaders(c *request) error {
 		}
 		for _, r := range sum.Reads {
 			cursor := r.Namespace + "\x00" + r.Principal
-			if cursor < page.from || !c.caller.can(admin, r.Namespace) {
+			if cursor < page.from || !c.caller.can(roleAdmin, r.Namespace) {
 				continue
 			}
 			if !page.add(cursor, marshalInTx(r.inSeconds(), replaceInvalidUTF8)) {

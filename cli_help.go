@@ -21,7 +21,7 @@ Usage: confman COMMAND [ARG...]
        confman [server flags]
 `)
 	group := ""
-	for _, cmd := range commands {
+	for _, cmd := range subcommands {
 		if cmd.group != group {
 			group = cmd.group
 			fmt.Printf("\n%s:\n", group)
@@ -101,8 +101,8 @@ func printFlags(sections ...flagSection) {
 	w.Flush()
 }
 
-// commandSynonyms maps a command to the names that other tools use for it.
-var commandSynonyms = map[string][]string{
+// subcommandSynonyms maps a command to the names that other tools use for it.
+var subcommandSynonyms = map[string][]string{
 	"get":      {"show", "cat", "read", "view", "env"},
 	"export":   {"dump", "download"},
 	"import":   {"load", "upload"},
@@ -154,11 +154,11 @@ func unknownCommand(name string) error {
 		return usageErrorf(`unknown command %q; to start a server, run "confman" without a command`, name)
 	}
 	var names []string
-	for _, cmd := range commands {
+	for _, cmd := range subcommands {
 		names = append(names, cmd.name)
 	}
 	names = append(names, "-restore", "-keygen", "-check") // server flags that act like commands
-	if match := suggest(name, names, commandSynonyms); match != "" {
+	if match := suggest(name, names, subcommandSynonyms); match != "" {
 		return usageErrorf(`unknown command %q; did you mean "confman %s"?`, name, match)
 	}
 	return usageErrorf(`unknown command %q; run "confman -h" to list commands`, truncate(name, 100))
@@ -190,7 +190,7 @@ func explainServerArgs(flags *flag.FlagSet, args []string, err error) error {
 			i++ // skip the value
 		case slices.Contains(serverSynonyms, arg):
 			return usageErrorf("unexpected argument %q; omit it, because confman starts a server without a command", arg)
-		case findCommand(arg) == nil:
+		case findSubcommand(arg) == nil:
 		case flags.Lookup(strings.TrimLeft(first, "-")) != nil:
 			return usageErrorf(`%s is a server flag; run "confman %s -h" to list the flags of that command`, first, arg)
 		default:

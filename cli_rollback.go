@@ -81,13 +81,13 @@ func encryptedPlaintext(differences []difference) string {
 func (c *cli) rollBack(ctx context.Context, releases []release, cause error) error {
 	rollouts, err := c.fetchRollouts(context.WithoutCancel(ctx), releases)
 	if err != nil {
-		rollouts = make([]rollout, len(releases))
+		rollouts = make([]releaseProgress, len(releases))
 	}
 	return c.rollBackRollouts(ctx, releases, rollouts, cause)
 }
 
 // rollBackRollouts undoes releases, last first, and returns cause together with the outcome for each.
-func (c *cli) rollBackRollouts(ctx context.Context, releases []release, rollouts []rollout, cause error) error {
+func (c *cli) rollBackRollouts(ctx context.Context, releases []release, rollouts []releaseProgress, cause error) error {
 	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
 	undo := *c
 	undo.revert, undo.comment = nil, normalizeComment(rollbackComment+cause.Error())
@@ -180,7 +180,7 @@ func (c *cli) describeRollback(r release, result writeResult, err error) string 
 }
 
 // leaderRollback describes how the leader has rolled a release back, or returns "".
-func (r rollout) leaderRollback(rel release) string {
+func (r releaseProgress) leaderRollback(rel release) string {
 	for _, g := range r.groupsWith(changeFailed) {
 		revision := cmp.Or(r.rolledBackIn, g.layer(rel.ns).RolledBackIn) // another group may have caused it
 		if revision > rel.revision {
@@ -191,7 +191,7 @@ func (r rollout) leaderRollback(rel release) string {
 }
 
 // lastGood returns the newest revision before a release that no instance is known not to have passed.
-func (r rollout) lastGood(rel release) uint64 {
+func (r releaseProgress) lastGood(rel release) uint64 {
 	good := rel.revision - 1
 	for _, g := range r.groups {
 		if at := g.layer(rel.ns).GoodAt; at != 0 {

@@ -112,8 +112,8 @@ func TestRolloutFailure(t *testing.T) {
 		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
 			t.Errorf("%+v: got %q, and a rollback: %v", test, got, r.isUnsuccessful())
 		}
-		if isAttributed := attribution([]rollout{r}) != ""; isAttributed != (r.failed != nil) {
-			t.Errorf("%+v: got the attribution %q", test, attribution([]rollout{r}))
+		if isAttributed := attribution([]releaseProgress{r}) != ""; isAttributed != (r.failed != nil) {
+			t.Errorf("%+v: got the attribution %q", test, attribution([]releaseProgress{r}))
 		}
 	}
 }
@@ -269,7 +269,7 @@ func TestOneNotePerCause(t *testing.T) {
 	rollback := n.lastEvent(t, "common").Revision
 	checkInAll(status, func(r groupView) bool { return r.Target.at(0) == rollback })
 	verdicts := n.rollouts(t, adminKey, fmt.Sprint("namespace=common&revision=", bad.revision))
-	conclusion := new(cli).conclusion([]release{bad}, []rollout{bad.judge(nil, nil, verdicts)})
+	conclusion := new(cli).conclusion([]release{bad}, []releaseProgress{bad.judge(nil, nil, verdicts)})
 	if quotedCommand(conclusion) != "" || !strings.Contains(conclusion, fmt.Sprint(rollback)) {
 		t.Errorf("got %q, want revision %d and no command", conclusion, rollback)
 	}

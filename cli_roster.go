@@ -168,7 +168,7 @@ func (c *cli) loadRoster(ctx context.Context) (r roster, err error) {
 // isUser reports whether the user is the given actor of the audit log.
 func (r roster) isUser(actor string) bool { return actor != "" && actor == r.user.Actor }
 
-func (r roster) isUnrestrictedAdmin() bool { return r.user.Grants.canEverywhere(admin) }
+func (r roster) isUnrestrictedAdmin() bool { return r.user.Grants.canEverywhere(roleAdmin) }
 
 // describe returns a public key's current or former name. It always includes the abbreviated key,
 // because a writer of confman.names can give a key any name.

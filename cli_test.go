@@ -218,13 +218,13 @@ func TestHelpExamples(t *testing.T) {
 	s := newShell(t, adminKey, startCluster(t, 1).nodes[0])
 	s.env = append(s.env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "VISUAL=true")
 	overview := s.mustRun("-h")
-	for _, cmd := range commands {
+	for _, cmd := range subcommands {
 		if !strings.Contains(overview, "\n  "+cmd.name+" ") {
 			t.Errorf("confman -h does not list %s", cmd.name)
 		}
 	}
 	for name := range strings.FieldsSeq("set undo get ls log diff copy edit rm key run status backup completion") {
-		example := "confman " + findCommand(name).examples[0].line
+		example := "confman " + findSubcommand(name).examples[0].line
 		if help := s.mustRun("help", name); !strings.Contains(help, example) {
 			t.Errorf("confman help %s lacks its example:\n%s", name, help)
 		}
@@ -255,7 +255,7 @@ func TestManPage(t *testing.T) {
 	}
 	page := strings.NewReplacer(`\-`, "-", `\(aq`, "'").Replace(string(out))
 	want := []string{"confman v1.2.3", "Server flags:", "-replica", ".SH FILES"}
-	for _, cmd := range commands {
+	for _, cmd := range subcommands {
 		want = append(want, cmd.summary+".\n\n"+cmd.synopsis(), cmd.examples[0].line)
 	}
 	for _, part := range want {
@@ -267,7 +267,7 @@ func TestManPage(t *testing.T) {
 
 // parseLine parses and checks a command line without running it.
 func parseLine(line ...string) ([]string, error) {
-	cmd := findCommand(line[0])
+	cmd := findSubcommand(line[0])
 	if cmd == nil {
 		return nil, unknownCommand(line[0])
 	}
@@ -315,7 +315,7 @@ func FuzzParseArgs(f *testing.F) {
 		f.Add(line)
 	}
 	f.Fuzz(func(t *testing.T, line string) {
-		for _, cmd := range commands {
+		for _, cmd := range subcommands {
 			parseLine(strings.Split(cmd.name+" "+line, " ")...)
 		}
 	})
@@ -366,7 +366,7 @@ func TestDoubleDash(t *testing.T) {
 		"run -once -- web -- ls -once": "web ls -once",
 	} {
 		args := strings.Fields(line)
-		_, act := findCommand(args[0]).instantiate()
+		_, act := findSubcommand(args[0]).instantiate()
 		words, err := act.parse(args[1:])
 		if got := strings.Join(words, " "); err != nil || got != want {
 			t.Errorf("confman %s: arguments %q, %v; want %q", line, got, err, want)

@@ -151,7 +151,7 @@ func (c *apiClient) warnIfAmbiguous() {
 }
 
 // noteWrite must follow each write. If only the last login identifies the server, most results name
-// it with serverSuffix, so runCommand warns at the end if none has.
+// it with serverSuffix, so dispatchSubcommand warns at the end if none has.
 func (c *apiClient) noteWrite() {
 	c.hasWritten = true
 	if !c.fromLogin {

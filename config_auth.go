@@ -134,7 +134,7 @@ func (k *apiKey) validate(path string) error {
 	if strings.ContainsFunc(k.Principal, unicode.IsControl) {
 		return fmt.Errorf("%s.Principal: contains a control character", path)
 	}
-	if rolesByName[k.Role] == public {
+	if rolesByName[k.Role] == rolePublic {
 		return fmt.Errorf("%s.Role: %q must be reader, app or admin", path, k.Role)
 	}
 

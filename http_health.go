@@ -74,7 +74,7 @@ func (s *server) notReadyReason(r readiness) string {
 	conflict := n.histories.anyConflict()
 	isCutOff := func() bool { return r.LeaderID == "" || n.readIndex.isTooStale() }
 	switch {
-	case s.stage.Load() != serving:
+	case s.stage.Load() != serverServing:
 		return "shutting down"
 	case n.disk.logLost.Load():
 		return errLogLost.Error()
@@ -163,7 +163,7 @@ func (s *server) serveMetrics(c *request) error {
 	}
 
 	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
-	paused, failed, down := countTroubles(s.rollouts.troubledRollouts())
+	paused, failed, down := countTroubles(s.rollouts.troubledVerdicts())
 	gauge(`rollouts{state="paused"}`, float64(paused))
 	gauge(`rollouts{state="failed"}`, float64(failed))
 	gauge(`rollouts{state="down"}`, float64(down))

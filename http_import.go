@@ -31,7 +31,7 @@ func (s *server) importFlatFile(c *request) error {
 		return err
 	}
 	w := c.newWrite()
-	f.literal, f.isProbe = true, w.mode == modeProbe
+	f.literal, f.isDiscovery = true, w.mode == modeDiscovery
 	return c.importParsed(w, f)
 }
 
@@ -55,13 +55,13 @@ func (c *request) importParsed(w write, parsed parsedFile) error {
 		if err != nil {
 			return nil, extras, err
 		}
-		extras.addTemporary(v.temporaryValues(c.ns, changes), c.caller.can(admin, c.ns))
+		extras.addTemporary(v.temporaryValues(c.ns, changes), c.caller.can(roleAdmin, c.ns))
 		if w.isOverride || w.isProposal {
 			listed = keysOf(changes)
 		}
 
 		effective := v.withoutNoops(c.ns, slices.Clone(changes))
-		if !f.isProbe { // otherwise checkRules has to see whether the file has any values
+		if !f.isDiscovery { // otherwise checkRules has to see whether the file has any values
 			changes = effective
 		}
 		for _, ch := range effective {

@@ -49,7 +49,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		}
 		slices.Sort(names)
 		r := row{Params: strings.Join(names, ", "), Security: `[{"ApiKey":[]},{"Bearer":[]}]`}
-		if rt.role == public {
+		if rt.role == rolePublic {
 			r.Security = "[]"
 		}
 		if rt.example != "" {
@@ -722,7 +722,7 @@ func specName(rt *route) string {
 // errorStatuses returns the error statuses that an operation may return.
 func errorStatuses(rt *route, name string) []int {
 	all := append([]int{400, 413, 415, 500}, extraErrorStatuses[name]...)
-	if rt.role != public {
+	if rt.role != rolePublic {
 		all = append(all, 401, 403, 429)
 	}
 	if rt.method != http.MethodGet {
@@ -741,10 +741,10 @@ func acceptsAnyKey(name string) bool {
 		if strings.Replace(name, "HEAD ", "GET ", 1) != specName(&rt) {
 			return false
 		}
-		if rt.role == reader {
+		if rt.role == roleReader {
 			return rt.scope == ownNamespaces || rt.scope == noNamespace || rt.scope == ownSession
 		}
-		return rt.role == public
+		return rt.role == rolePublic
 	})
 }
 

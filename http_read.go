@@ -280,7 +280,7 @@ func (c *request) readableRef(text string) (reference, error) {
 		return ref, err
 	}
 	c.markRead(ref.ns)
-	if !c.caller.can(reader, ref.ns) {
+	if !c.caller.can(roleReader, ref.ns) {
 		return ref, errForbidden.errorf("this API key cannot read namespace %s", ref.ns)
 	}
 	return ref, nil

@@ -61,13 +61,13 @@ func (s *server) newRequest(w http.ResponseWriter, r *http.Request) *request {
 	// Close the connection after a chunked request, because a proxy may disagree about where the
 	// request ends (RFC 9112, section 6.1).
 	stage := s.stage.Load()
-	if r.TransferEncoding != nil || stage != serving {
+	if r.TransferEncoding != nil || stage != serverServing {
 		h["Connection"] = []string{"close"}
 	}
 	if c.isAPI() {
 		h["Confman-Node"] = []string{s.cfg.Cluster.NodeId}
 		var rev uint64
-		if stage != starting {
+		if stage != serverStarting {
 			rev = s.store.applied().Revision
 		}
 		c.setRevision(rev)
@@ -87,7 +87,7 @@ func (c *request) isWrite() bool {
 }
 
 // isPublicWrite reports whether the request is a write that needs no API key.
-func (c *request) isPublicWrite() bool { return c.isWrite() && c.route.role == public }
+func (c *request) isPublicWrite() bool { return c.isWrite() && c.route.role == rolePublic }
 
 // parsePath parses the namespace and the key in a path that matches pattern.
 func (c *request) parsePath(pattern string) (err error) {

@@ -17,7 +17,7 @@ func (s *server) searchEntries(c *request) error {
 
 		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
-			if !c.caller.can(reader, n.Path) {
+			if !c.caller.can(roleReader, n.Path) {
 				continue
 			}
 			from := ""

@@ -64,7 +64,7 @@ func main() {
 		os.Args[1] = "-" + os.Args[1]
 	}
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
-		if err := runCommand(os.Args[1], os.Args[2:]); err != nil {
+		if err := dispatchSubcommand(os.Args[1], os.Args[2:]); err != nil {
 			exit(err)
 		}
 		flushStderr()
@@ -77,7 +77,7 @@ func main() {
 	context.AfterFunc(ctx, func() {
 		time.AfterFunc(signalRepeatWindow, stop) // a later signal kills the process immediately
 	})
-	err := run(ctx, hup, os.Args[1:], os.Stdout)
+	err := runServer(ctx, hup, os.Args[1:], os.Stdout)
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		exit(err)
 	}
@@ -99,8 +99,8 @@ func exit(err error) {
 	os.Exit(1)
 }
 
-// run starts a node, unless args select a one-shot action such as -check or -restore.
-func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Writer) error {
+// runServer starts a node, unless args select a one-shot action such as -check or -restore.
+func runServer(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Writer) error {
 	hardenProcess()
 	cfg, err := parseServerArgs(args)
 	if err != nil {
@@ -337,10 +337,10 @@ func (s *server) start(n *raftNode) error {
 	usage := s.auth.usage
 	usage.load(n.disk.dir, s.log) // before a peer can ask for it
 	err := n.start(s, peerRoutes{
-		"/programs":     s.programs.handleListRPC,     // the instances on this node that use a namespace
-		"/programs/all": s.programs.handleListRPC,     // those that use any namespace
-		"/rollouts":     s.rollouts.handleRolloutsRPC, // the leader's verdicts
-		"/usage":        usage.handleRPC,              // the reads that this node has served
+		"/programs":     s.programs.handleListRPC, // the instances on this node that use a namespace
+		"/programs/all": s.programs.handleListRPC, // those that use any namespace
+		"/rollouts":     s.rollouts.handleListRPC, // the leader's verdicts
+		"/usage":        usage.handleRPC,          // the reads that this node has served
 	})
 	if err != nil {
 		return err
@@ -349,7 +349,7 @@ func (s *server) start(n *raftNode) error {
 	s.startServing()
 	n.startTask(s.revertLoop)
 	n.startTask(s.retentionLoop)
-	n.startTask(s.rollouts.rolloutLoop)
+	n.startTask(s.rollouts.decideLoop)
 	n.startTask(func() error { return usage.saveEvery(n.ctx, time.Minute, n.disk.dir, s.log) })
 	return nil
 }
@@ -418,14 +418,14 @@ func newHTTPServer(cfg *config, cert *certReloader, log *slog.Logger) *http.Serv
 func (s *server) shutdown(srv *http.Server, api net.Listener, serveErr <-chan error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.requestTimeout())
 	defer cancel()
-	s.stage.Store(draining)
+	s.stage.Store(serverDraining)
 	pollUntil(ctx, func() bool { return s.writes.Load() == 0 })
 	if len(s.node.members.voters()) > 1 {
 		wasLeader := s.node.isLeader()
 		if s.node.stepDown() == nil && wasLeader {
 			pollUntil(ctx, s.node.hasLeader) // late writes are forwarded to the new leader
 		}
-		s.stage.Store(leadershipTransferred)
+		s.stage.Store(serverHandedOver)
 	}
 	// Give load balancers time to see the readiness check fail, and keep-alive clients time to
 	// receive "Connection: close".

@@ -45,7 +45,7 @@ func TestManualRoutes(t *testing.T) {
 	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		path := strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern)
-		access := map[role]string{public: "anyone", reader: "reader", proposer: "proposer", approver: "approver", admin: "admin"}[rt.role]
+		access := map[role]string{rolePublic: "anyone", roleReader: "reader", roleProposer: "proposer", roleApprover: "approver", roleAdmin: "admin"}[rt.role]
 		if rt.scope == wholeStore {
 			access += " for all"
 		}
@@ -114,7 +114,7 @@ func TestManualNames(t *testing.T) {
 	same(t, "exit codes", codes, statuses)
 
 	var names []string
-	for _, cmd := range commands {
+	for _, cmd := range subcommands {
 		names = append(names, cmd.name)
 	}
 	slices.Sort(names)
@@ -687,7 +687,7 @@ func TestKubernetesRecipes(t *testing.T) {
 		if err := yaml.Unmarshal([]byte(list), &line); err != nil {
 			t.Fatal(err)
 		}
-		cmd := findCommand(line[0])
+		cmd := findSubcommand(line[0])
 		_, act := cmd.instantiate()
 		if _, err := cmd.parseArgs(act, line[1:]); err != nil {
 			t.Errorf("confman %q: %v", line, err)

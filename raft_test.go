@@ -604,7 +604,7 @@ func TestForwardDeadline(t *testing.T) {
 		leaderNow := localNow.Add(ahead)
 		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", leaderNow.UnixNano(), localNow})
 		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
-		c.route = &route{role: admin}
+		c.route = &route{role: roleAdmin}
 		if err := s.forward(c, "node2"); err != nil {
 			t.Fatal(err)
 		}

@@ -33,7 +33,7 @@ var mutant, mutantValue = func() (id int, value bool) {
 
 func mutateCondition(id int, value bool) bool { return id == mutant && mutantValue || id != mutant && value }
 
-func mutateStates(id int, states memberState) memberState {
+func mutateStates(id int, states instanceState) instanceState {
 	if id == mutant {
 		return 0
 	}

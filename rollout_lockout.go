@@ -65,14 +65,14 @@ func (t *rolloutTable) decideLockOut(g *trackedGroup) {
 // noteLockOut is decideLockOut for the given API keys.
 func (g *trackedGroup) noteLockOut(ring *keyRing) {
 	silence := time.Since(g.heardAt)
-	if silence <= memberOverdue { // a member with another credential may still have access
+	if silence <= instanceOverdue { // a member with another credential may still have access
 		return
 	}
 
 	isValid := func(k *ringKey) bool { return g.credential.hasID(k) && !k.expired() }
 	hasValidKeys := ring.canRead(isValid, g.layers)
 	hasExpiredKey := !hasValidKeys && ring.canRead(g.credential.hasID, g.layers)
-	mayReturn := g.isUnheard && silence <= memberTimeout // perhaps with a renewed credential
+	mayReturn := g.isUnheard && silence <= instanceTimeout // perhaps with a renewed credential
 	hasMissedRenewal := g.credential.isPastExpiry() && !mayReturn
 	hasExpired := hasExpiredKey || hasMissedRenewal
 

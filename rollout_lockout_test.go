@@ -239,7 +239,7 @@ func (w *expiryWorld) step() {
 	if w.isAlive && isAdmitted {
 		w.in.Seq++
 		g.noteCredential(who)
-		g.checkIn(w.in, []role{reader}, 1, time.Now())
+		g.checkIn(w.in, []role{roleReader}, 1, time.Now())
 	}
 	w.isAlive = w.isAlive && w.in.Exit == ""
 

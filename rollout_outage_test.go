@@ -198,7 +198,7 @@ var outageTests = []decisionTest{
 		r.change()
 		r.take("a")
 		r.leave("a", "")
-		r.run(memberTimeout)
+		r.run(instanceTimeout)
 		r.check(r.Losses == 1, "a loss")
 	}},
 	{"it is not lost once it has failed beside a healthy one", "ab", func(r *rig) {
@@ -209,7 +209,7 @@ var outageTests = []decisionTest{
 		r.pass("b")
 		r.run(ownFaultPeriod + time.Second)
 		r.leave("a", "")
-		r.run(2 * memberTimeout)
+		r.run(2 * instanceTimeout)
 		r.check(r.Losses == 0, "no loss")
 	}},
 	{"an outage lasts while a failing instance tries a change, and returns from it", "a", func(r *rig) {

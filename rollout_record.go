@@ -137,23 +137,23 @@ func (r *groupRecord) forgetFirstFailed() {
 // hasUnrelatedLoss reports whether the only losses are those of pauseForUnrelatedLoss.
 func (r *groupRecord) hasUnrelatedLoss() bool { return r.Losses > 0 && r.FirstFailed == nil }
 
-// A memberState is where a member stands with Target; see the table in rollout.go. Each is one bit,
-// so that states can be combined into a set. Turns are offered in this order.
-type memberState uint16
+// An instanceState is where a member stands with Target; see the table in rollout.go. Each is one
+// bit, so that states can be combined into a set. Turns are offered in this order.
+type instanceState uint16
 
 const (
-	memberStarting memberState = 1 << iota
-	memberWaiting
-	memberDeferred
-	memberDegraded
-	memberInTurn
-	memberPassed
-	memberNeedsRetry
-	memberRejected
-	memberExcluded
+	instanceStarting instanceState = 1 << iota
+	instanceWaiting
+	instanceDeferred
+	instanceDegraded
+	instanceInTurn
+	instancePassed
+	instanceNeedsRetry
+	instanceRejected
+	instanceExcluded
 
-	awaitedStates    = memberWaiting | memberInTurn | memberNeedsRetry
-	unfinishedStates = awaitedStates | memberStarting | memberDeferred
+	awaitedStates    = instanceWaiting | instanceInTurn | instanceNeedsRetry
+	unfinishedStates = awaitedStates | instanceStarting | instanceDeferred
 )
 
 // A groupMember is the leader's view of an instance.
@@ -167,24 +167,24 @@ type groupMember struct {
 	limited            []int  // the layers that its -allow limits
 	takesOverrides     bool   // its supervisor supports ?now
 
-	state      memberState // as of the last decision
-	hasStarted bool        // it has had a lasting verdict, with any settings
-	judgedAt   int64       // its uptime at its current process's first verdict; 0 before that
-	judgedFor  int64       // milliseconds that its last judged process ran after judgedAt, or 0
-	hasPassed  bool        // it has been healthy with Target since its last turn
-	passed     revisions   // what it was last healthy with
-	isOffered  bool        // its next check-in gets a turn
-	isRemoved  bool        // it is remembered only to ignore its late check-ins
+	state      instanceState // as of the last decision
+	hasStarted bool          // it has had a lasting verdict, with any settings
+	judgedAt   int64         // its uptime at its current process's first verdict; 0 before that
+	judgedFor  int64         // milliseconds that its last judged process ran after judgedAt, or 0
+	hasPassed  bool          // it has been healthy with Target since its last turn
+	passed     revisions     // what it was last healthy with
+	isOffered  bool          // its next check-in gets a turn
+	isRemoved  bool          // it is remembered only to ignore its late check-ins
 }
 
-func (m *groupMember) is(states memberState) bool { return m.state&states != 0 }
+func (m *groupMember) is(states instanceState) bool { return m.state&states != 0 }
 
 // time converts one of the times in the member's status.
 func (m *groupMember) time(ms int64) time.Time {
 	return m.startedAt.Add(time.Duration(ms) * time.Millisecond)
 }
 
-func (m *groupMember) isOverdue(now time.Time) bool { return now.Sub(m.heardAt) > memberOverdue }
+func (m *groupMember) isOverdue(now time.Time) bool { return now.Sub(m.heardAt) > instanceOverdue }
 
 // isWornOut reports whether a member has failed with and without Target too often to try again.
 // Its application probably needs longer than -healthy to start.
@@ -197,6 +197,6 @@ func isHealthy(m *groupMember) bool { return m.Health == healthOK }
 func isFailing(m *groupMember) bool { return m.Health == healthFailing }
 
 // inState matches the members that are in one of the states.
-func inState(states memberState) func(*groupMember) bool {
+func inState(states instanceState) func(*groupMember) bool {
 	return func(m *groupMember) bool { return m.is(states) }
 }

@@ -422,7 +422,7 @@ func TestIgnoreDeadNodes(t *testing.T) {
 		{35, "a:running:5 b:running:5 !node2", false},
 	} {
 		parts := strings.Split(step.listing, " !")
-		rollouts := []rollout{newRollout(parsePrograms(parts[0]), before, 5)}
+		rollouts := []releaseProgress{newRollout(parsePrograms(parts[0]), before, 5)}
 		rollouts[0].unreadNodes = parts[1:]
 		unread = ignoreDeadNodes(rollouts, unread, start.Add(time.Duration(step.second)*time.Second))
 		if r := rollouts[0]; r.isUnsuccessful() == step.wantSuccess || r.isInProgress(start) == step.wantSuccess {
@@ -565,8 +565,8 @@ func TestDurationFlags(t *testing.T) {
 		"500ms": 500 * time.Millisecond, "1.5s": 1500 * time.Millisecond,
 		"soon": 0, "1": 0, "": 0, "-1d": 0, "999999999d": 0, // invalid
 	} {
-		set, _ := findCommand("set").instantiate()
-		_, act := findCommand("run").instantiate()
+		set, _ := findSubcommand("set").instantiate()
+		_, act := findSubcommand("run").instantiate()
 		run := act.(*runCmd)
 		for _, f := range []struct {
 			c    *cli
@@ -611,10 +611,10 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 			return resp, nil
 		})}
 
-		wait := func(revision uint64, before []runningProgram) (rollout, error) {
+		wait := func(revision uint64, before []runningProgram) (releaseProgress, error) {
 			rollouts, err := c.waitForRollouts(t.Context(), []release{{"new", revision, before}})
 			if err != nil {
-				return rollout{}, err
+				return releaseProgress{}, err
 			}
 			return rollouts[0], nil
 		}

@@ -115,7 +115,7 @@ func (s *simulation) checkBatch(g *simGroup) {
 	down := 0
 	for _, in := range g.live() {
 		isDownForTurn := in.isInTurn && in.status.OnTrial
-		mayBeOverdue := s.now < in.cutOffUntil+memberOverdue
+		mayBeOverdue := s.now < in.cutOffUntil+instanceOverdue
 		if isDownForTurn && !mayBeOverdue {
 			down++
 		}

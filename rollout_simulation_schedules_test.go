@@ -576,7 +576,7 @@ func (s *simulation) noteEnd(in *simInstance, exit exitState, isHeard bool) {
 	hasStayedUp := func(other *simInstance) bool { return len(other.hasStayedUp) > 0 }
 	switch {
 	case !isHeard:
-		g.silentUntil = s.now + memberTimeout + time.Second
+		g.silentUntil = s.now + instanceTimeout + time.Second
 	case exit != exitFailed:
 		g.isCrashing = false
 	case !slices.ContainsFunc(g.live(), hasStayedUp) && s.now > g.silentUntil && len(g.passed) > 0:

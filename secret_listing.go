@@ -74,7 +74,7 @@ func (s *server) listSecrets(c *request) error {
 		list := secretsPage{page: p, s: s, v: v, ownerOf: c.keyOwners(v), deadline: time.Now().Add(budget)}
 		fromNS, _, _ := strings.Cut(p.from, "/")
 		for n := range v.namespaces("", fromNS) {
-			if !selected.match(n.Path) || !c.caller.can(reader, n.Path) {
+			if !selected.match(n.Path) || !c.caller.can(roleReader, n.Path) {
 				continue
 			}
 			if hasRoom := list.addNamespace(n.Path); !hasRoom {
@@ -91,7 +91,7 @@ func (v *view) unmatchedPatterns(all patterns, k caller) []string {
 		if len(unmatched) == 0 {
 			break
 		}
-		if k.can(reader, n.Path) {
+		if k.can(roleReader, n.Path) {
 			unmatched = slices.DeleteFunc(unmatched, func(pattern string) bool { return matchWildcard(pattern, n.Path) })
 		}
 	}
@@ -164,7 +164,7 @@ const maxNameEvents = 10_000
 // confman.names learns only about the keys of rules.
 func (c *request) keyOwners(v *view) ownerLookup {
 	d := c.s.directory(v)
-	mayRead := c.caller.can(reader, namesNamespace)
+	mayRead := c.caller.can(roleReader, namesNamespace)
 	former := sync.OnceValue(func() map[keyFingerprint]keyOwner {
 		owners := map[keyFingerprint]keyOwner{}
 		count := 0
@@ -359,7 +359,7 @@ func (o secretOrigin) checkAccess(intended audience) (found []finding) {
 // from a refusal anyway, but a reader needs access to their namespace.
 func (c *request) skippedRules(ns, key string, rules []*ruleSet) (found []finding) {
 	for _, set := range coveringRules(rules, ns) {
-		if !c.caller.can(proposer, ns) && !c.caller.can(reader, set.ns) {
+		if !c.caller.can(roleProposer, ns) && !c.caller.can(roleReader, set.ns) {
 			continue
 		}
 		for _, rule := range set.rulesFor(key) {

@@ -110,7 +110,7 @@ func (v *view) checkPendingReverts(cmd *command, who caller) error {
 			revertsToPlaintext := change{Value: prior.Value}.isPlaintext() && !isWritten[key]
 			if revertsToPlaintext && secrets.find(key) != nil {
 				advice := "wait for that revert"
-				if who.can(admin, cmd.NS) {
+				if who.can(roleAdmin, cmd.NS) {
 					advice = fmt.Sprintf(`run "confman keep %d" first`, r.revision)
 				}
 				return &problem{kind: errConflict, code: codePlaintextRefused, quotesInput: true, detail: fmt.Sprintf(

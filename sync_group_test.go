@@ -52,7 +52,7 @@ func groupsTest(t *testing.T, args string, paths []string, test func(first *grou
 	syncTest(t, args, func(inner *syncWorld) {
 		all := make([]*groupWorld, len(inner.sync.objects))
 		for i := range all {
-			w := &groupWorld{syncWorld: inner, all: all, roles: []role{app, app}, versions: map[uint64]map[string]string{}, stored: revisions{0, 0}}
+			w := &groupWorld{syncWorld: inner, all: all, roles: []role{roleApp, roleApp}, versions: map[uint64]map[string]string{}, stored: revisions{0, 0}}
 			w.leader = newRolloutGroup(groupRecord{}, time.Now())
 			w.write(commonLayer, "C", "1")
 			w.write(shopLayer, []string{"A", "M"}[i], "1")
@@ -379,7 +379,7 @@ func TestSyncRollingOverride(t *testing.T) {
 	for name, isSyncDown := range map[string]bool{"running": false, "restarted": true} {
 		t.Run(name, func(t *testing.T) {
 			groupTest(t, []string{webPath, dbPath}, func(w *groupWorld) {
-				w.roles[commonLayer] = reader
+				w.roles[commonLayer] = roleReader
 				w.write(commonLayer, "C", "crash")
 				w.waitFor(rolloutFailed)
 				w.beginOutage()

@@ -121,16 +121,16 @@ func (m *approvalModel) grant(who *modelCredential) (secret string) {
 	lists := map[role][]string{}
 	who.roles = map[string]role{}
 	for _, ns := range approvalNamespaces {
-		r := pickOne(m.rand, public, reader, proposer, proposer, approver, approver, approver, rolesByName[mainRole])
+		r := pickOne(m.rand, rolePublic, roleReader, roleProposer, roleProposer, roleApprover, roleApprover, roleApprover, rolesByName[mainRole])
 		who.roles[ns] = r
 		lists[r] = append(lists[r], ns)
 	}
 	policy := maps.Clone(who.policy)
 	policy["role"] = mainRole
 	policy["namespaces"] = append(lists[rolesByName[mainRole]], "elsewhere")
-	policy["reads"] = lists[reader]
-	policy["proposes"] = lists[proposer]
-	policy["approves"] = lists[approver]
+	policy["reads"] = lists[roleReader]
+	policy["proposes"] = lists[roleProposer]
+	policy["approves"] = lists[roleApprover]
 	body, _ := json.Marshal(policy)
 	return m.c.putAPIKey(who.name, string(body))
 }
@@ -337,7 +337,7 @@ func (m *approvalModel) write(who *modelCredential, ns string) {
 	w := m.randomWrite(ns)
 	w.target += pickOne(m.rand, "", "", "&propose=false", "&propose=0")
 	resp := m.send(who, w)
-	if who.roles[ns] != admin {
+	if who.roles[ns] != roleAdmin {
 		m.wantRefused("write refused", resp, http.StatusForbidden)
 		return
 	}
@@ -358,7 +358,7 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 	}
 	proposed := modelWrite{w.method, w.target + "&propose", w.body}
 	switch {
-	case who.roles[ns] < proposer:
+	case who.roles[ns] < roleProposer:
 		m.wantRefused("proposal refused", m.send(who, proposed), http.StatusForbidden)
 		return
 	case strings.HasPrefix(w.target, "/v1/"):
@@ -418,7 +418,7 @@ func (m *approvalModel) makeRoom(who *modelCredential) {
 // whyRefused returns why the model forbids an approval, and with which statuses, or "" if it must succeed.
 func (m *approvalModel) whyRefused(who *modelCredential, p *modelProposal) (outcome string, statuses []int) {
 	switch {
-	case who.roles[p.ns] < approver:
+	case who.roles[p.ns] < roleApprover:
 		return "not an approver", []int{http.StatusForbidden, http.StatusNotFound}
 	case p.isClosed:
 		return "closed", []int{http.StatusNotFound}
@@ -489,12 +489,12 @@ func (m *approvalModel) approve(who *modelCredential, p *modelProposal) {
 
 func (m *approvalModel) reject(who *modelCredential, p *modelProposal) {
 	resp := m.send(who, modelWrite{"DELETE", proposalPath(fmt.Sprint(p.id)), ""})
-	isAuthor := who == p.author && who.roles[p.ns] >= reader
-	mayReject := isAuthor || who.roles[p.ns] >= approver
+	isAuthor := who == p.author && who.roles[p.ns] >= roleReader
+	mayReject := isAuthor || who.roles[p.ns] >= roleApprover
 	switch {
 	case p.isClosed || !mayReject:
 		m.wantRefused("rejection refused", resp, http.StatusForbidden, http.StatusNotFound)
-	case who.roles[p.ns] < proposer && resp.status == http.StatusForbidden: // the author has lost the grant
+	case who.roles[p.ns] < roleProposer && resp.status == http.StatusForbidden: // the author has lost the grant
 		m.wantRefused("rejection refused", resp, http.StatusForbidden)
 	default:
 		p.isClosed = true

@@ -16,7 +16,8 @@ import (
 // checkRules rejects a write if a value violates a rule, a new rule is invalid, or the caller may
 // not change the rules. The notes warn about likely mistakes in rules, and about unchecked values.
 //
-// A probe that has only empty values succeeds, and its violations are returned as notes.
+// In modeDiscovery, a write of only empty values succeeds, and its violations are returned as
+// notes.
 func (s *server) checkRules(p *pendingWrite) error {
 	cmd := p.cmd
 	if cmd.NS == "" { // not a write to a namespace
@@ -42,7 +43,7 @@ func (s *server) checkRules(p *pendingWrite) error {
 		}
 	}
 	for _, name := range targets {
-		if !p.caller.can(admin, name) {
+		if !p.caller.can(roleAdmin, name) {
 			return errForbidden.quotef("%s has validation rules for %s, so changing it requires the admin role there too",
 				cmd.NS, truncate(name, 140))
 		}
@@ -78,7 +79,7 @@ func (s *server) checkRules(p *pendingWrite) error {
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
 func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
-	isDenied := func(name string) bool { return !c.can(admin, name) }
+	isDenied := func(name string) bool { return !c.can(roleAdmin, name) }
 	for _, set := range sets {
 		if !set.covers(ns) {
 			continue
@@ -268,7 +269,7 @@ func (s *server) listRuleNamespaces(c *request) error {
 	return s.sendPage(c, fresh, p, func(v *view) error {
 		for _, set := range sets {
 			isRequested := set.ns >= p.from && set.covers(target)
-			if !isRequested || !c.caller.can(reader, set.ns) {
+			if !isRequested || !c.caller.can(roleReader, set.ns) {
 				continue
 			}
 			n := v.namespace(set.ns)

@@ -38,7 +38,7 @@ export async function loadOverview(brief = true) {
   }
 }
 
-export const isRolling = ({id}) => /^r[0-9a-f]{12}-/.test(id) // as rollingID in rollout_reports.go
+export const isRolling = ({id}) => /^r[0-9a-f]{12}-/.test(id) // as rollingID in api_rollout.go
 export const isMemberOf = ({actor, id}) => group => group.actor === actor && id.startsWith(group.idPrefix)
 export const layerOf = (group, ns) => group.layers.find(({namespace}) => namespace === ns)
 

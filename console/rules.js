@@ -1,4 +1,4 @@
-// Reads validation rules to choose an editor. The leader enforces them; see write_rules.go.
+// Reads validation rules to choose an editor. The leader enforces them; see format_rules.go.
 
 import {configPath, getAll, ifMissing} from './api.js'
 import {state} from './state.js'
