@@ -379,9 +379,8 @@ func (s *syncer) hasStalePods(o *syncedObject) bool {
 	return false
 }
 
-// "confman sync -rolling" deletes a pod for one of two reasons: it lacks a write
-// with -now, or it blocks a StatefulSet with rejected data. Otherwise only the controllers replace
-// pods.
+// "confman sync -rolling" deletes a pod for one of two reasons: it lacks a write with -now, or it
+// blocks a StatefulSet with rejected data. Otherwise only the controllers replace pods.
 
 // evict deletes the pods that lack the data of an override, because a rolling update waits for each
 // new pod to become ready.
