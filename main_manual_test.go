@@ -193,10 +193,9 @@ func TestManualApprovalsAfterAccess(t *testing.T) {
 	for _, b := range manualBlocks(t, "docs/approvals.md") {
 		script += b.text
 	}
-	// The reader skips one command, Ana uses her login, and proposals have other IDs.
+	// The reader skips one command, saves Ana's API key instead, and proposals have other IDs.
 	for pattern, replacement := range map[string]string{
-		`confman key add ana .*`: "",
-		`ana\(\) .*`:             `ana() (onLaptopOf ana; confman "$@")`,
+		`confman key add ana .*`: `(onLaptopOf ana; grep -o 'cm_[^"]*' ~/.config/confman/servers.json) >ana.key`,
 		`approve \d+`:            `approve $(bo proposals | awk 'NR == 2 {print $1}')`,
 	} {
 		script = regexp.MustCompile(pattern).ReplaceAllLiteralString(script, replacement)
