@@ -159,11 +159,15 @@ func (r recipientSet) describe() string {
 	return cmp.Or(joinFirst(names, 10), "nobody")
 }
 
-// check returns an error if there are no recipients.
+// check returns an error if there are no recipients, or if the first ones cannot share a secret.
 func (r recipientSet) check() error {
 	if len(r.keys) == 0 {
 		return fmt.Errorf(`%s has no recipients for secrets; run "confman -keygen age" for a public key, `+
 			`and add a sharing rule with "confman share -always %[1]s NAME age1..."`, r.ns)
+	}
+	if len(r.always) > 0 && mixesKeyKinds(splitRecipients(r.initial)) {
+		return fmt.Errorf("with the sharing rule for *, the first recipients of %s would mix post-quantum and classic public keys; %s",
+			r.ns, oneKeyKindAdvice)
 	}
 	return nil
 }
