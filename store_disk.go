@@ -375,6 +375,7 @@ func checkDirAccess(dir string) error {
 	if _, lockErr := os.Stat(filepath.Join(dir, "lock")); errors.Is(lockErr, fs.ErrNotExist) {
 		return err // no node has run here
 	}
-	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
-		err, os.Getuid(), os.Getgid(), shellPath(dir))
+	// This user may be unable to see whether dir is a node's, so the command checks that.
+	return fmt.Errorf("%w; if this node previously ran as another user, run as root: test -e %s && chown -R %d:%d %s",
+		err, shellPath(filepath.Join(dir, "raft.db")), os.Getuid(), os.Getgid(), shellPath(dir))
 }

@@ -205,9 +205,15 @@ func TestDataDirOwnedByRoot(t *testing.T) {
 	n.start()
 	line := n.waitForFailure(t)
 	_, command, ok := strings.Cut(line, "run as root: ")
-	if want := "chown -R " + user + " " + filepath.Join(c.dir, "data", "node1"); !ok || command != want {
+	if want := "chown -R " + user + " " + n.data; !ok || !strings.HasSuffix(command, want) {
 		t.Fatalf("got %q, want %q", line, want)
 	}
+
+	// The node cannot look inside the directory, so the command must spare one that is not a node's.
+	shell(fmt.Sprintf("mv %[1]s %[1]s.node && mkdir -m 700 %[1]s", n.data))
+	shell(command + "; test -O " + n.data)
+	shell(fmt.Sprintf("rmdir %[1]s && mv %[1]s.node %[1]s", n.data))
+
 	shell(command)
 	n.start()
 	c.waitReady()
