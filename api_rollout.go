@@ -575,9 +575,6 @@ func (v rolloutVerdict) failedChanges() string {
 	return truncate(strings.Join(parts, ", "), 500)
 }
 
-// maxNamedKeys is how many keys a refusal or a suggested command lists.
-const maxNamedKeys = 10
-
 // restoreCommand returns the command that gives keys their values of a revision, however often they
 // have been written since. The flags come first, because the keys may follow "--".
 func restoreCommand(ns string, revision uint64, keys []string, flags ...string) string {
@@ -585,8 +582,8 @@ func restoreCommand(ns string, revision uint64, keys []string, flags ...string) 
 	for _, flag := range flags {
 		command += " " + flag
 	}
-	if len(keys) > maxNamedKeys {
+	if keys == nil { // the whole namespace
 		return command
 	}
-	return command + " " + shellArgs(keys...)
+	return command + " " + keyArgs(keys)
 }

@@ -383,6 +383,13 @@ func TestSuggestedArguments(t *testing.T) {
 	p := overridePlanner{ns: "web", isApproval: true}
 	mustContain(t, p.advice(7, []string{"-a"}), `undo web@7 -propose -- -a"`)
 
+	// Without its keys, the command would also restore those of later changes.
+	refused := []rolloutChange{{Revision: 5, Keys: strings.Fields("a b c d e f g h i j k")}, {Revision: 6, Keys: []string{"z"}}}
+	group := rolloutVerdict{Outcome: changeFailed, Delivery: &deliveryVerdict{}, Layers: []layerVerdict{{Namespace: "web", Refused: refused}}}
+	progress := releaseProgress{groups: []rolloutVerdict{group}}
+	mustContain(t, progress.nextStepAfterOverride(release{ns: "web", revision: 6}), `undo web@4 -now a b c d e f g h i j k"`)
+	mustContain(t, restoreCommand("web", 4, slices.Repeat([]string{"key"}, maxChanges)), "web@4 KEY...")
+
 	file := filepath.Join(t.TempDir(), "my files; x.json")
 	writeFile(t, file, sampleConfig)
 	if err := os.Chmod(file, 0o644); err != nil {

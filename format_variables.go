@@ -274,6 +274,17 @@ func shellArgs(args ...string) string {
 	return strings.Join(words, " ")
 }
 
+// keyArgs formats keys for a suggested command. A list that is too long becomes a placeholder,
+// because the command would do something else with only some of the keys, or with none.
+func keyArgs(keys []string) string {
+	const maxBytes = 2000
+	args := shellArgs(keys...)
+	if len(args) > maxBytes {
+		return "KEY..."
+	}
+	return args
+}
+
 // shellPath formats a path as an argument of a suggested command, which cannot take it for a flag.
 func shellPath(path string) string {
 	if strings.HasPrefix(path, "-") {
