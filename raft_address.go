@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 )
 
 // addresses returns the candidate addresses of a node: from the configuration file, from the Raft
@@ -62,11 +63,36 @@ func (p *peerClient) checkMove(to nodeConfig) error {
 	}
 
 	p.moved.CompareAndDelete(to.Id, to)
-	if logged, _ := p.clones.Swap(to.Id, to); logged != to {
+	last, _ := p.clones.Swap(to.Id, refusedClone{to, current.raftAddr(), time.Now()})
+	if logged, _ := last.(refusedClone); logged.nodeConfig != to {
 		p.node.log.Error("two copies of a node are running; stop one of them",
 			"member", to.Id, "at", current.raftAddr(), "and", to.raftAddr())
 	}
 	return fmt.Errorf("node %s is still running at %s; stop one of its two copies", to.Id, current.raftAddr())
+}
+
+// A refusedClone is a process that checkMove has refused.
+type refusedClone struct {
+	nodeConfig
+	memberAddr string // of the copy that is the member
+	at         time.Time
+}
+
+// cloneWarningTime outlasts the pause between the calls of a clone that is running.
+const cloneWarningTime = 15 * time.Second
+
+// cloneWarnings describes the clones that this node has refused recently. They do not say which copy
+// to stop, because the refused one is the original if a clone has already taken its place.
+func (p *peerClient) cloneWarnings() (warnings []string) {
+	for _, value := range p.clones.Range {
+		clone := value.(refusedClone)
+		if time.Since(clone.at) < cloneWarningTime {
+			warnings = append(warnings, fmt.Sprintf("two copies of %s are running, at %s and %s; stop the clone",
+				clone.Id, clone.memberAddr, clone.raftAddr()))
+		}
+	}
+	slices.Sort(warnings)
+	return warnings
 }
 
 // isStillAt reports whether a process of this cluster claims the ID and the address of a member.

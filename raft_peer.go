@@ -139,7 +139,7 @@ type peerClient struct {
 	node       *raftNode
 	identities sync.Map // node ID to the directory identity in its latest status
 	moved      sync.Map // node ID to the nodeConfig that acceptAddress has last accepted
-	clones     sync.Map // node ID to the nodeConfig whose refusal checkMove has last logged
+	clones     sync.Map // node ID to the latest refusedClone
 }
 
 // withSender adds this node's address and directory identity, and a revision, to an RPC path.
@@ -411,6 +411,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 	if n.warnings != nil {
 		status.Warnings = n.warnings()
 	}
+	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings())
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
 		status.Leader = string(leader.serverAddress())
