@@ -113,7 +113,8 @@ func (f *forwarder) resume(hash string) error {
 }
 
 func (f *forwarder) resetAdvice() string {
-	return fmt.Sprintf("if the server was recreated, delete %s and restart with -since 0 to deliver all its changes", f.file.Name())
+	return fmt.Sprintf("delete %s and restart with -since REVISION: after a restore, pass the backup's revision; "+
+		"for a server that was recreated empty, pass 0", f.file.Name())
 }
 
 // deliver runs the command for an event until it succeeds, and then records id. If text is nil, id

@@ -176,6 +176,9 @@ func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Ce
 	return state.Load().PeerCertificates, nil
 }
 
+const linkMismatch = "its certificate does not match the link, so the API key was not sent; " +
+	"check the address or ask for a new link"
+
 // findPinnedCA returns, in PEM, the certificate in chain that has the fingerprint from a link.
 func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, error) {
 	for _, cert := range chain {
@@ -183,8 +186,7 @@ func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, err
 			return encodeCertificates(cert), nil
 		}
 	}
-	return "", fmt.Errorf("the certificate of %s does not match the link, so the API key was not sent; "+
-		"check the address or ask for a new link", server)
+	return "", connectionError{server, linkMismatch, true}
 }
 
 // trustPinnedCA trusts the CA that the link in CONFMAN_URL pins. It fails unless the node presents
@@ -203,7 +205,7 @@ func (c *apiClient) trustPinnedCA(ctx context.Context, base string, patience tim
 	ca, err := findPinnedCA(chain, base, c.caFingerprint)
 	if err != nil {
 		if verified, _ := anonymous.fetchCertChain(ctx, true); verified == nil {
-			return unreachableError(err.Error())
+			return err
 		}
 	}
 	c.caFingerprint = ""

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -476,7 +477,8 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 
 // discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it
 // returns none, because anyone on the network path could forge the list. Nor does it if only a proxy
-// has TLS, because a request to a node would expose the API key.
+// has TLS, because a request to a node would expose the API key, or through a tunnel, which may lead
+// to another cluster tomorrow.
 func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []string, err error) {
 	if !allHTTPS(known) {
 		return nil, nil
@@ -484,17 +486,29 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	ctx, cancel := withSilenceTimeout(ctx, probeTimeout)
 	defer cancel()
 	cluster, err := c.getCluster(ctx)
-	if cluster.PlainHTTP {
+	if cluster.PlainHTTP || slices.ContainsFunc(known, cluster.isTunnel) {
 		return nil, err
 	}
 	for _, n := range cluster.Nodes {
 		nodeURL := "https://" + hostPort(n.Address, n.APIPort)
 		behindProxy := isLoopback(n.Address) && !isLoopbackURL(known[0])
-		if !behindProxy && !slices.Contains(known, nodeURL) {
+		// A restored node lists those of the original cluster too, as unreachable nonvoters.
+		hasJoined := n.Voter || n.isReachable()
+		if hasJoined && !behindProxy && !slices.Contains(known, nodeURL) {
 			urls = append(urls, nodeURL)
 		}
 	}
 	return urls, err
+}
+
+// isTunnel reports whether an address is on this machine, although no node is listed there.
+func (s clusterStatus) isTunnel(address string) bool {
+	u, err := url.Parse(address)
+	if err != nil || !isLoopback(u.Hostname()) {
+		return false
+	}
+	isListed := func(n nodeRow) bool { return isLoopback(n.Address) && strconv.Itoa(n.APIPort) == u.Port() }
+	return !slices.ContainsFunc(s.Nodes, isListed)
 }
 
 func isLoopbackURL(address string) bool {

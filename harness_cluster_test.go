@@ -237,6 +237,24 @@ func (n *node) backup(tb testing.TB, query string) (b testBackup) {
 	return b
 }
 
+// restore replaces the data of a stopped node with a backup.
+func (n *node) restore(tb testing.TB, backup string) {
+	tb.Helper()
+	n.wipe()
+	if code, _, stderr := runNode(tb, tb.TempDir(), append(slices.Clone(n.args), "-restore", backup)...); code != 0 {
+		tb.Fatal(stderr)
+	}
+}
+
+// startCopy starts a single server from a backup of n.
+func (n *node) startCopy(tb testing.TB) *node {
+	tb.Helper()
+	c := newCluster(tb, 1)
+	c.nodes[0].restore(tb, n.backup(tb, "").file)
+	c.start()
+	return c.nodes[0]
+}
+
 // entriesByKey returns the node's local copy of a namespace.
 func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
 	tb.Helper()

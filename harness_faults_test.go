@@ -567,6 +567,15 @@ func (l *link) pump(from, to net.Conn, direction int) {
 	}
 }
 
+// asNode returns the link as an address for a client.
+func (l *link) asNode() *node { return &node{url: "http://" + l.ln.Addr().String()} }
+
+// leadTo connects the link to the API of a node, as a tunnel that is reopened.
+func (l *link) leadTo(n *node) {
+	l.update(func() { l.to = n.api })
+	l.closeConns()
+}
+
 // closeConns closes all connections and discards blocked data.
 func (l *link) closeConns() {
 	l.mu.Lock()

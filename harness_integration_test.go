@@ -439,15 +439,6 @@ func (term *terminalSession) waitForNote(want string) {
 	})
 }
 
-// restore replaces the data of a stopped node with a backup.
-func (n *node) restore(tb testing.TB, backup string) {
-	tb.Helper()
-	n.wipe()
-	if code, _, stderr := runNode(tb, tb.TempDir(), append(slices.Clone(n.args), "-restore", backup)...); code != 0 {
-		tb.Fatal(stderr)
-	}
-}
-
 // pause stops the process with SIGSTOP, like a stalled machine whose connections stay open. It
 // returns once every thread has stopped.
 func (n *node) pause() {

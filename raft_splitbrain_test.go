@@ -108,6 +108,7 @@ func (s *twoSites) play() {
 		}
 	}
 	write("before")
+	clients := s.startClients()
 	s.restored.leader()
 	before := s.restored.converge()
 
@@ -137,7 +138,9 @@ func (s *twoSites) play() {
 		first.wantWriteRefused(t)
 	} else {
 		s.checkKeepsLeader(before, write)
+		clients.checkStayRestored()
 	}
+	clients.instance.stop(7)
 	s.replaceNewNode()
 	s.checkApart(oldStatus.Term)
 	s.restored.converge()
@@ -157,6 +160,71 @@ func (s *twoSites) play() {
 			t.Errorf("old %s has lost revision %d", n.id, oldStatus.Revision)
 		}
 	}
+	clients.job.wantJobLevel("old", "db") // the operator has kept the old cluster
+}
+
+// siteClients are two hosts that list the nodes of both sites, with the lost ones first.
+type siteClients struct {
+	*twoSites
+	job, host *shell
+	instance  *service // on host
+	entrances []*link  // to the lost nodes
+}
+
+// startClients rotates a password in the restored cluster, and has both hosts read it.
+func (s *twoSites) startClients() *siteClients {
+	c := &siteClients{twoSites: s}
+	var addresses []*node
+	for range s.lost { // unreachable for now, also if they still run behind a partition
+		l := newLink(s.t)
+		c.entrances = append(c.entrances, l)
+		addresses = append(addresses, l.asNode())
+	}
+	addresses = append(addresses, s.restored.nodes...)
+	c.job = newShell(s.t, readerKey, addresses...)
+	c.host = newShell(s.t, readerKey, addresses...)
+
+	s.restored.nodes[0].put(s.t, "db", "LEVEL", "rotated")
+	c.job.wantJobLevel("rotated", "db")
+	c.instance = c.host.startService(siteInstanceArgs...)
+	c.instance.waitForNote("rotated")
+	for i, l := range c.entrances {
+		l.leadTo(s.lost[i])
+	}
+	return c
+}
+
+var siteInstanceArgs = []string{"-splay", "0s", "db", "--", "sh", "-c", noteScript}
+
+// checkStayRestored checks that the hosts get only the restored cluster's values while both clusters serve.
+func (c *siteClients) checkStayRestored() {
+	if c.isSibling() { // a client cannot order two restores of one backup
+		return
+	}
+	t := c.t
+	c.job.wantJobLevel("rotated", "db")
+	check := func(want ...string) {
+		c.instance.waitForNote(want[len(want)-1])
+		if got := c.instance.readNotes(); !slices.Equal(got, want) {
+			t.Errorf("the instance has started with %q, want %q", got, want)
+		}
+	}
+
+	// The instance fails over from the last address to the first, which is a lost node's.
+	if nodes := c.restored.nodes; len(nodes) == 3 {
+		for _, n := range nodes {
+			n.stop()
+			c.job.wantJobLevel("rotated", "db")
+			n.start()
+			c.restored.waitReady()
+		}
+	}
+	c.restored.nodes[0].put(t, "db", "LEVEL", "again")
+	check("rotated", "again")
+
+	c.instance.stop(7)
+	c.instance = c.host.startService(siteInstanceArgs...)
+	check("again")
 }
 
 // checkKeepsLeader writes for longer than an election timeout, and checks what each side reports.
@@ -266,6 +334,7 @@ func (s *twoSites) startOldCluster() (backup string, entries map[string]entryDoc
 	s.old.waitReady()
 	if backup == "" || !s.reusesBackup {
 		first.put(t, "app", "early", "old")
+		first.put(t, "db", "LEVEL", "old")
 		backup = first.backup(t, "?consistent").file
 	}
 	return backup, first.entriesByKey(t, "app")
@@ -276,6 +345,7 @@ func backupAfterRestores(t *testing.T, restores int) (backup string) {
 	c := startCluster(t, 1)
 	n := c.nodes[0]
 	n.put(t, "app", "first", "old")
+	n.put(t, "db", "LEVEL", "old")
 	for range restores {
 		backup = n.backup(t, "").file
 		n.stop()
@@ -416,6 +486,35 @@ func TestRestoreWithLeadersID(t *testing.T) {
 	restored.waitForStatus(t, http.StatusServiceUnavailable, "still leads the previous cluster")
 	restored.wantWriteRefused(t)
 	restored.stop()
+}
+
+// TestDrillBesideProduction restores a backup on a spare machine that has production's files. A login
+// to the spare must never reach production.
+func TestDrillBesideProduction(t *testing.T) {
+	t.Parallel()
+	tls, caFile := withOwnCA(t)
+	production := startTLSCluster(t, 3, tls, stableLeader)
+	production.expectedErrors = errorsOfTwoClusters
+	production.nodes[0].put(t, "app", "k", "production")
+
+	drill := newCluster(t, 1, tls, withConfig("Cluster", "Secret", clusterSecret))
+	drill.expectedErrors = errorsOfTwoClusters
+	spare := drill.nodes[0]
+	spare.url = "https://" + spare.api
+	drill.listOnly(production.nodes[1:]...)
+	spare.restore(t, production.nodes[0].backup(t, "").file)
+	spare.start()
+	spare.waitForStatus(t, http.StatusServiceUnavailable, "still leads the previous cluster")
+	spare.waitForMembers(t, "node1", "node2-", "node3-")
+
+	s := newHomeShell(t)
+	s.wantExit(0, adminKey, "login -ca "+caFile+" "+spare.url)
+	s.wantExit(1, "", "set app k=drill")
+	spare.stop()
+	s.wantExit(1, "", "get app k")
+	if got := production.leader().get(t, "app", "k").Value; got != "production" {
+		t.Errorf("got %q in production", got)
+	}
 }
 
 // TestCopyOnRemovedNodes restores a backup of a cluster on the nodes that it has removed. The last voter
@@ -611,6 +710,7 @@ func TestClonedNode(t *testing.T) {
 		if !strings.Contains(leader.logOutput(), "and="+refused.raft) {
 			t.Errorf("the leader has not logged the copy at %s", refused.raft)
 		}
+		newShell(t, adminKey, leader).waitForStatusOutput(0, `^node.* two copies of `+refused.id+`.*`+refused.raft)
 	}
 	countMoves := func() int {
 		return len(slices.DeleteFunc(leader.auditLog(t, ""), func(e eventDoc) bool { return e.Action != actionNodeAdd }))
@@ -634,5 +734,11 @@ func TestClonedNode(t *testing.T) {
 		t.Errorf("got %d moves, want 1", moves)
 	}
 	original.stop()
+	eventually(t, waitTimeout, func() error {
+		if _, _, stderr := newShell(t, adminKey, leader).run("", "status"); stderr != "" {
+			return fmt.Errorf("got %q with one copy left", stderr)
+		}
+		return nil
+	})
 	clone.stop()
 }

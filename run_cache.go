@@ -24,6 +24,7 @@ const cacheWarning = "cannot cache the settings for offline starts: %v"
 // time, it falls back to the cache. With skipWait, it does so as soon as no node accepts a connection.
 func (c *apiClient) initialLayers(ctx context.Context, namespaces references, skipWait bool) (ls layers, err error) {
 	refreshNodes := c.addCachedNodes(ctx)
+	c.cluster.resume(c.cachedRevisions(namespaces))
 	if skipWait {
 		if cached := c.cacheIfOffline(ctx, namespaces); cached != nil {
 			return cached, nil
@@ -55,6 +56,39 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references, sk
 	refreshNodes()
 	ls.decrypt()
 	return ls, nil
+}
+
+// cachedRevisions returns what earlier processes have read from the client's addresses. Of another
+// application, only a restore counts: a developer may run a server for each project at one address.
+func (c *apiClient) cachedRevisions(namespaces references) (seen seenRevisions) {
+	revisionIn := func(paths []string) uint64 {
+		l, _ := readNewestLayer(paths, c.pinnedCAs())
+		return max(l.ClusterRevision, l.revision()) // an older version has cached only the latter
+	}
+	for _, ref := range namespaces {
+		paths, _ := c.cachePaths(ref, nil) // without a directory, nothing is cached
+		seen.current = max(seen.current, revisionIn(paths))
+	}
+	seen.highest = max(seen.current, lastRestore(revisionIn(c.newestCachePaths())))
+	return seen
+}
+
+// newestCachePaths returns, for each of the client's addresses, the namespace that was cached last.
+func (c *apiClient) newestCachePaths() (paths []string) {
+	patterns, _ := c.cachePaths(reference{ns: "*"}, nil)
+	for _, pattern := range patterns {
+		var newest string
+		var written time.Time
+		for _, path := range globIn(filepath.Dir(pattern), filepath.Base(pattern)) {
+			if info, err := os.Stat(path); err == nil && info.ModTime().After(written) {
+				newest, written = path, info.ModTime()
+			}
+		}
+		if newest != "" {
+			paths = append(paths, newest)
+		}
+	}
+	return paths
 }
 
 // cacheIfOffline returns the cached settings if no node accepts a connection, and otherwise nil.
@@ -202,6 +236,7 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 		}
 		l := ls[i]
 		l.CAs = c.pinnedCAs()
+		l.ClusterRevision = c.cluster.state().highest
 		if l.Entries != nil { // an older version needs every variable, whatever this process uses
 			l.Values, _, _ = processNaming.variables(l.Entries)
 		}

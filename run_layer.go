@@ -25,6 +25,9 @@ type layer struct {
 	At      time.Time             `json:"at"`               // when it was fetched
 	CAs     []string              `json:"cas,omitzero"`     // in a cache file: those that its writer had pinned
 
+	// In a cache file: the highest revision that its writer had read from any cluster.
+	ClusterRevision uint64 `json:"clusterRevision,omitzero"`
+
 	// Set by prepareLayer.
 	ns        string
 	delivery  delivery
@@ -90,9 +93,13 @@ func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, rep
 
 // readLayer reads a namespace. Except with preferLinearizable, it makes only one attempt.
 func (c *apiClient) readLayer(ctx context.Context, ref reference, level consistency, poll *longPoll) (layer, error) {
+	known := c.cluster.state().highest
 	data, err := c.readNamespace(ctx, ref, readOptions{level: level, noRetry: level != preferLinearizable, poll: poll})
 	if err != nil {
 		return layer{}, err
+	}
+	if poll != nil && data.version.isBefore(known) { // only a quorum tells a lagging node from another cluster
+		return c.readLayer(ctx, ref, linearizable, nil)
 	}
 	return c.prepareLayer(ref, layer{Entries: data.typedValues(), ETag: data.version.etag, At: time.Now()}), nil
 }

@@ -455,7 +455,7 @@ func TestBackupKeepsNewerFile(t *testing.T) {
 		t.Error("the backup has changed, or the download remains")
 	}
 
-	if err := checkNotNewer(filepath.Join(s.dir, "daily", "unreadable"), 0); err == nil { // even for root
+	if err := protectBackup(filepath.Join(s.dir, "daily", "unreadable"), 0); err == nil { // even for root
 		t.Error("a file that cannot be opened passed for an older backup")
 	}
 
