@@ -176,6 +176,49 @@ sed -i s/10.0.1.10/10.0.1.20/ "$printed"
 	})
 }
 
+// TestManualCopy follows the recipe for a copy on a second machine, while production runs. The shell
+// there has production's address.
+func TestManualCopy(t *testing.T) {
+	t.Parallel()
+	_, section, _ := strings.Cut(text(t, "docs/recovery.md"), "\n## Make a copy")
+	section, _, _ = strings.Cut(section, "\n## ")
+	recipe := ""
+	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		recipe += block[1]
+	}
+	recipe = strings.NewReplacer(
+		"confman init 10.0.2.10", `script -qefc "confman init 10.0.1.20" printed`,
+		"'LINK'", `$(grep -o 'https://.*#key=[^[:space:]]*' printed)`,
+		"systemctl start confman", "systemctl start confman; until curl -sfk https://10.0.1.20:5000/health/ready; do sleep 0.1; done",
+	).Replace(recipe)
+
+	const production = `
+onServer
+confman init 10.0.1.10
+systemctl restart confman
+export CONFMAN_URL=$(lastLink)
+confman set web GREETING=hello
+confman key add ci -role admin >ci.key
+confman key add shop -role app -namespaces web >old-shop.key
+confman key rotate shop >shop.key
+confman backup confman.backup
+on 10.0.1.20 'systemctl stop confman; umount -l /var/lib/confman; mount -t tmpfs none /var/lib; systemctl start confman'
+`
+	const checks = `
+confman set web GREETING=staging
+for key in ci old-shop shop; do
+	CONFMAN_KEY=$(cat $key.key) confman get web GREETING 2>&1 | grep -q 'unknown API key' || echo "the copy accepts $key" >>wrong
+done
+`
+	onSpare := "set -eo pipefail\ncd\n" + recipe + "set +o pipefail\n" + checks + "confman get web >in-copy\n"
+	blocks := []manualBlock{
+		{text: production + "cat >recipe <<'END'\n" + onSpare + "END\non 10.0.1.20 'bash ~/recipe' >recipe.log 2>&1\n", hidden: true},
+		{text: "cat in-copy || cat recipe.log\ncat wrong 2>/dev/null || true\n", output: "GREETING=staging\n"},
+		{text: "CONFMAN_KEY=$(cat ci.key) command confman get web\n", output: "GREETING=hello\n"},
+	}
+	checkBlockOutputs(t, "docs/recovery.md", blocks, runBlocks(t, blocks, firstWeekScript))
+}
+
 // TestManualApprovalsAfterAccess follows the two guides on one server. Every command of the second
 // must succeed, and Ana must keep her grants and need no other API key.
 func TestManualApprovalsAfterAccess(t *testing.T) {
