@@ -320,6 +320,21 @@ func TestVerifyJWT(t *testing.T) {
 	}
 }
 
+// TestDiscoveryOfOtherIssuer configures one tenant of a provider that serves the same discovery
+// document for all. The keys that it lists must not be trusted.
+func TestDiscoveryOfOtherIssuer(t *testing.T) {
+	t.Parallel()
+	s := newFakeIssuer(t)
+	reported := s.url
+	s.url += "/tenant"
+	issuers := issuerSetFor(s, t.TempDir())
+	if _, err := issuers.verifyJWT(t.Context(), s.sign(githubClaims)); !errors.Is(err, errUnavailable) {
+		t.Errorf("token: got %v, want %v", err, errUnavailable)
+	}
+	_, err := issuers.all[0].discover()
+	mustContain(t, fmt.Sprint(err), fmt.Sprintf("issuer %q", reported))
+}
+
 // fileIssuer returns an issuerSet whose only issuer reads jwks from a file, and the set's log.
 func fileIssuer(t *testing.T, i issuerConfig, jwks string) (*issuerSet, *strings.Builder) {
 	cfg := defaultConfig()
@@ -649,6 +664,13 @@ func TestJWTAuth(t *testing.T) {
 	s.mustFail(2, "empty name or value", "key", "add", "all", "-from", "github", "repository_id=")
 	s.mustFail(1, "unknown issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
 	s.mustFail(1, "no secret to rotate", "key", "rotate", "repo")
+	// The server must not rely on the CLI to require a claim.
+	for _, body := range []string{`{"role":"reader","issuer":"github"}`, `{"role":"reader","issuer":"github","claims":{}}`} {
+		resp := n.request(t, "PUT", "/api/v1/keys/all", body)
+		if resp.status != http.StatusUnprocessableEntity || !strings.Contains(string(resp.body), "Claims: missing") {
+			t.Errorf("creating the API key %s: got %v, want 422 for its claims", body, resp)
+		}
+	}
 	_, out, log = s.run("", "key", "set", "repo", "-expires", "90d")
 	if !strings.Contains(log, "in 90 days") {
 		t.Errorf("key set did not report the expiry: %s", log)
