@@ -25,6 +25,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-jose/go-jose/v4"
 )
 
 // A fakeProvider is an OIDC provider that signs in anyone without a password, with the claims that
@@ -39,6 +41,7 @@ type fakeProvider struct {
 	authMethods  []string // listed by discovery
 	clientMethod string   // the only method that the client may use; defaults to client_secret_basic
 	clientError  string   // the error for any other method; defaults to invalid_client
+	usesHMAC     bool     // sign ID tokens with HS256
 
 	exchanges map[string]int // token requests by code
 }
@@ -105,6 +108,9 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		idToken := p.sign(p.idToken, "aud", "client", "nonce", nonce)
+		if p.usesHMAC {
+			idToken = p.signWithHMAC(idToken)
+		}
 		json.NewEncoder(w).Encode(map[string]string{"access_token": "access", "token_type": "Bearer", "id_token": idToken})
 	case "/userinfo":
 		if p.userinfo == dropConnection {
@@ -120,6 +126,14 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		w.WriteHeader(http.StatusForbidden)
 	}
+}
+
+// signWithHMAC returns a token with the same claims, signed with HS256 and the JWKS as the secret.
+func (p *fakeProvider) signWithHMAC(token string) string {
+	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
+	var claims map[string]any
+	json.Unmarshal(payload, &claims)
+	return signToken(p.tb, jose.HS256, p.jwks(), p.keyID, claims)
 }
 
 // clientAuthMethod returns how a token request authenticates the client, or "" if it does not.
@@ -710,6 +724,35 @@ func TestLoginFromOtherParty(t *testing.T) {
 	// For a workload, azp names the client that requested the token.
 	token := f.provider.sign(`{"sub": "1", "groups": ["dev"], "azp": "other"}`, "aud", f.baseURL)
 	f.want("a token", token, "dev")
+}
+
+// TestUnusableIDToken checks the logins that must be refused although an API key matches the claims.
+func TestUnusableIDToken(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	f.setIssuer("Actor", "login")
+	deploy := f.c.putAPIKey("deploy", `{"role":"reader","namespaces":["web"]}`)
+	for _, tc := range []struct {
+		name, claims string
+		usesHMAC     bool
+		refusal      string // empty if the login must succeed
+	}{
+		{"HS256", `, "login": "ana"`, true, "asymmetric"},
+		{"no Actor claim", "", false, "no login claim"},
+		{"name of an API key", `, "login": "deploy"`, false, "API key named deploy"},
+		{"valid", `, "login": "ana"`, false, ""},
+	} {
+		f.provider.setClaims(`{"sub": "1", "email": "ana@acme.com", "email_verified": true, "groups": ["dev"]`+tc.claims+`}`, "")
+		f.provider.mu.Lock()
+		f.provider.usesHMAC = tc.usesHMAC
+		f.provider.mu.Unlock()
+		key, msg := f.login("acme", "")
+		isRefused := key == ""
+		if isRefused != (tc.refusal != "") || !strings.Contains(msg, tc.refusal) {
+			t.Errorf("%s: got key %q and the message %q, want the refusal %q", tc.name, key, msg, tc.refusal)
+		}
+	}
+	f.want("the API key of that name", deploy, "web")
 }
 
 // TestIssuerDowngrade has an HTTPS provider send a node to HTTP for one endpoint at a time, in its
