@@ -744,6 +744,39 @@ func TestTrim(t *testing.T) {
 	}
 }
 
+// TestKeepDays checks that a running node trims the events that are older than KeepDays, and that
+// the settings outlive them.
+func TestKeepDays(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	ts.now = time.Now().AddDate(0, 0, -8).UnixNano()
+	ts.apply(setCommand("app", "old", "1"), setCommand("app", "old", "2"))
+	ts.apply(setCommand("app", "gone", "1"), deleteCommand("app", "gone"))
+	ts.now = time.Now().AddDate(0, 0, -6).UnixNano()
+	recent := ts.apply(setCommand("app", "recent", "1"))[0].rev
+	var before struct{ Items []entryDoc }
+	resp := serveGet(t, newReadOnlyServer(ts), "/api/v1/config/app?stale")
+	if err := json.Unmarshal(resp.body, &before); err != nil || len(before.Items) != 2 {
+		t.Fatalf("got %v (%v), want two settings", resp, err)
+	}
+
+	n := startNodeWith(t, ts, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepDays": 7} })
+	isTrim := func(e eventDoc) bool { return e.Action == "audit.trim" }
+	eventually(t, waitTimeout, func() error {
+		if !slices.ContainsFunc(n.auditLog(t, ""), isTrim) {
+			return errors.New("the audit log has not been trimmed")
+		}
+		return nil
+	})
+	if events := n.auditLog(t, "app"); len(events) != 1 || events[0].Revision != recent {
+		t.Errorf("got the events %+v, want only that of revision %d", events, recent)
+	}
+	want := map[string]entryDoc{"old": before.Items[0], "recent": before.Items[1]}
+	if got := n.entriesByKey(t, "app"); !maps.Equal(got, want) {
+		t.Errorf("got the settings %+v, want %+v", got, want)
+	}
+}
+
 // TestTrimBoundsFileSize checks that the file stops growing when the audit log is trimmed
 // regularly.
 func TestTrimBoundsFileSize(t *testing.T) {

@@ -245,10 +245,10 @@ func TestBadListStopsNobodyElse(t *testing.T) {
 }
 
 // startNodeWith starts a node with the contents of a store, which no leader has checked.
-func startNodeWith(t *testing.T, w *testStore) *node {
+func startNodeWith(t *testing.T, w *testStore, edits ...edit) *node {
 	backup := filepath.Join(t.TempDir(), "backup")
 	writeFile(t, backup, string(serveGet(t, newReadOnlyServer(w), "/api/v1/backup?stale").body))
-	c := newCluster(t, 1)
+	c := newCluster(t, 1, edits...)
 	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(c.nodes[0].args), "-restore", backup)...); code != 0 {
 		t.Fatalf("-restore: %s", stderr)
 	}
