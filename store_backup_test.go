@@ -463,6 +463,31 @@ func TestBackupKeepsNewerFile(t *testing.T) {
 	s.wantExit(0, "", "backup daily", "revision 0")
 }
 
+// TestBackupTruncatedDownload checks that the previous backup survives a download that ends early,
+// whether or not HTTP reveals that.
+func TestBackupTruncatedDownload(t *testing.T) {
+	t.Parallel()
+	server := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	previous := string(serveGet(t, server, "/api/v1/backup?stale").body)
+	sent := previous[:len(previous)/2]
+	for name, contentLength := range map[string]int{"connection cut": len(previous), "short response": len(sent)} {
+		url, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Confman-Node", "node1")
+			w.Header().Set("Content-Length", fmt.Sprint(contentLength))
+			io.WriteString(w, sent)
+		})
+		s := newShell(t, adminKey, &node{url: url})
+		s.writeText("daily", previous)
+		s.mustFail(1, "daily is unchanged", "backup", "daily")
+		if text(t, filepath.Join(s.dir, "daily")) != previous {
+			t.Errorf("%s: the previous backup has changed", name)
+		}
+		if left := globIn(s.dir, ".daily*"); len(left) > 0 {
+			t.Errorf("%s: the download remains in %s", name, left)
+		}
+	}
+}
+
 // Tests of -salvage and of startup on a damaged directory.
 
 // salvagedRevision salvages dir, and returns the revision of the backup, or 0 if there is none.
