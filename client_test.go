@@ -123,6 +123,31 @@ func TestNoResendAfterTimeout(t *testing.T) {
 	}
 }
 
+// TestLostResponseThenDeadServer checks that a write whose outcome the audit log cannot settle is
+// reported as unknown, and is not sent again.
+func TestLostResponseThenDeadServer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		writes := 0
+		transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+			isWrite := isMutatingRequest(r)
+			if isWrite {
+				writes++
+			}
+			if !isWrite || writes > 1 {
+				return nil, &net.OpError{Op: "dial", Err: errnoConnRefused}
+			}
+			httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
+			return nil, io.EOF
+		})
+		c := &apiClient{urls: []string{"https://a"}, http: &http.Client{Transport: transport}}
+		err := c.deleteAPIKey(t.Context(), "ci")
+		if writes != 1 || !strings.Contains(fmt.Sprint(err), "may or may not have been applied") {
+			t.Errorf("got %v after %d writes, want an unknown outcome after one", err, writes)
+		}
+	})
+}
+
 // TestLostResponseHasETag checks that the next batch of a command can build on a write whose
 // response was lost.
 func TestLostResponseHasETag(t *testing.T) {
