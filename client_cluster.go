@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 )
 
 // A clusterTracker remembers which cluster a process has read. All copies of a client share it. A nil
@@ -30,6 +31,9 @@ type seenRevisions struct {
 	current  uint64 // the highest revision of the cluster in use; 0 before the first read
 	highest  uint64 // of any cluster; a read looks for that one first
 	hasMoved bool   // the process has read more than one cluster
+
+	address string    // of the latest read
+	at      time.Time // when that has responded
 }
 
 // isFallback reports whether the cluster in use only stands in for a later one.
@@ -72,6 +76,8 @@ func (t *clusterTracker) record(base string, revision uint64, mode fallbackMode)
 		seen.hasMoved = true
 		seen.current = revision
 	}
+	seen.address = base
+	seen.at = time.Now()
 	seen.current = max(seen.current, revision)
 	seen.highest = max(seen.highest, revision)
 	if mode == finalFallback {
@@ -224,6 +230,10 @@ func (c *apiClient) warnAboutSkipped(failures []nodeFailure, base string, revisi
 var errClusterChanged = errors.New("this command has read two different clusters, so this change was not applied; " +
 	`check your addresses with "confman status"`)
 
+// recentRead is how long a read vouches for its address, which saves most writes a request. It is less
+// than a user needs at a prompt. No check can cover the moment between itself and the write.
+const recentRead = 200 * time.Millisecond
+
 // checkWriteTarget returns an error unless base still leads to the cluster that the command has read. A
 // precondition cannot tell, because a restored copy has the same ETags.
 func (c *apiClient) checkWriteTarget(ctx context.Context, base string) error {
@@ -231,7 +241,8 @@ func (c *apiClient) checkWriteTarget(ctx context.Context, base string) error {
 	if seen.hasMoved {
 		return errClusterChanged
 	}
-	if seen.current == 0 {
+	hasJustResponded := base == seen.address && time.Since(seen.at) < recentRead
+	if seen.current == 0 || hasJustResponded {
 		return nil
 	}
 	resp, err := c.forNode(base).do(ctx, newPing(0))

@@ -104,7 +104,7 @@ func playClusterModel(t *testing.T, rng *rand.Rand) {
 	for range 20 {
 		network.shuffle(rng, hosts[rng.IntN(len(hosts))])
 		network.revisions[rng.IntN(len(network.revisions))]++
-		time.Sleep(time.Duration(rng.IntN(2)) * time.Minute)
+		time.Sleep(recentRead + time.Duration(rng.IntN(2))*time.Minute)
 		serving := network.clustersWith(http.StatusOK)
 		isUnanimous := len(serving) == len(hosts)
 

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // withOwnCA gives a cluster a certificate from a new CA, whose own certificate is in caFile.
@@ -258,6 +259,7 @@ func TestSwitchBeforeConfirmation(t *testing.T) {
 					return ""
 				}
 				address.leadTo(pair[1])
+				time.Sleep(recentRead)
 				return "y\n"
 			}
 			s.wantInTerminal(1, "not applied", reply, command, "web")
