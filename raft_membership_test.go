@@ -259,6 +259,9 @@ func TestGrowSingleNode(t *testing.T) {
 	one.start()
 	eventually(t, waitTimeout, one.checkReady)
 	one.put(t, "app", "k", "v")
+	one.put(t, "web", "LEVEL", "single")
+	host := newShell(t, adminKey, three, two, one)
+	wantSilence(t, host.wantJobLevel("single", "web"))
 	two.args = append(two.args, "-join")
 	two.start()
 	two.waitForStatus(t, http.StatusServiceUnavailable, "confman node add "+two.id)
@@ -283,6 +286,11 @@ func TestGrowSingleNode(t *testing.T) {
 	one.waitForMembers(t, "node1", "node2", "node3")
 	if e := three.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("read from a new node: got %+v, want v", e)
+	}
+	wantSilence(t, host.wantJobLevel("single", "web")) // a new node is not another cluster
+	host.mustRun("set", "web", "LEVEL=three")
+	if _, _, stderr := host.run("", "status"); strings.Contains(stderr, "cluster") {
+		t.Errorf("got %q, want no word of another cluster", stderr)
 	}
 }
 

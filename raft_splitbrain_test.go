@@ -141,6 +141,9 @@ func (s *twoSites) play() {
 		clients.checkStayRestored()
 	}
 	clients.instance.stop(7)
+	if notes := clients.instance.readNotes(); slices.Contains(notes, "old") && !s.isSibling() {
+		t.Errorf("the instance has started with %q", notes)
+	}
 	s.replaceNewNode()
 	s.checkApart(oldStatus.Term)
 	s.restored.converge()
