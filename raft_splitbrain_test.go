@@ -19,6 +19,9 @@ import (
 	"time"
 )
 
+// termBlindRelease is the last release that does not recognize another cluster by its term.
+const termBlindRelease = "c358db7"
+
 // A siteLoss describes the loss of the site that has a cluster's quorum, a restore on the other site,
 // and the return of the first.
 type siteLoss struct {
@@ -32,7 +35,7 @@ type siteLoss struct {
 	listsLostNodes        bool // in the files of the restored cluster
 	isPartition           bool // otherwise the lost nodes stop, and boot again
 	losesPower            bool // so the lost nodes rebuild state.db
-	lostRunRelease        bool // they run latestRelease
+	lostRunRelease        bool // they run termBlindRelease
 }
 
 // isSibling reports whether both clusters are restored from the same backup.
@@ -303,7 +306,7 @@ func (s *twoSites) startOldCluster() (backup string, entries map[string]entryDoc
 		links[i].update(func() { links[i].to = n.raft })
 		s.links[n.raft] = links[i]
 		if s.lostRunRelease && i < s.lostVoters {
-			n.exe = releaseBinary(t, latestRelease)
+			n.exe = releaseBinary(t, termBlindRelease)
 		}
 	}
 	s.old.writeNodeConfigs(func(n *node, doc map[string]any) {

@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
 from replay import ADMIN_KEY, READER_KEY, Result, json_or_text, parse_script, replay_script
 
-LATEST = "c358db7"
+LATEST = "efd40da2"
 
 # Every release is built with these versions, whichever its go.mod names.
 RAFT_MODULES = [
