@@ -18,7 +18,15 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
-from replay import ADMIN_KEY, READER_KEY, Result, json_or_text, parse_script, replay_script
+from replay import (
+    ADMIN_KEY,
+    READER_KEY,
+    Result,
+    json_or_text,
+    parse_script,
+    replay_script,
+    unused_port,
+)
 
 LATEST = "efd40da2"
 
@@ -90,8 +98,8 @@ def free_ports() -> tuple[int, int]:
 def empty_server(binary: Path) -> Iterator[str]:
     api_port, raft_port = free_ports()
     node = {"Id": "node1", "Address": "127.0.0.1", "ApiPort": api_port, "RaftPort": raft_port}
-    admin = {"Key": ADMIN_KEY, "Name": "Ops", "Principal": "ops@test", "Role": "admin"}
-    reader = {"Key": READER_KEY, "Name": "App", "Principal": "app@test", "Role": "reader"}
+    admin = {"Key": ADMIN_KEY, "Name": "Operators", "Principal": "ops@test", "Role": "admin"}
+    reader = {"Key": READER_KEY, "Name": "Service", "Principal": "svc@test", "Role": "reader"}
     config = {"Cluster": {"Nodes": [node]}, "Auth": {"ApiKeys": [admin, reader]}}
     with TemporaryDirectory() as directory:
         Path(directory, "cluster.json").write_text(json.dumps(config))
@@ -101,10 +109,11 @@ def empty_server(binary: Path) -> Iterator[str]:
 
 def replay_requests(source: Path, server: Path, skipped: set[str]) -> Results:
     results = {}
-    with empty_server(server) as url:
+    with empty_server(server) as url, unused_port() as first, unused_port() as second:
+        ports = {"unused1": first, "unused2": second}
         time.sleep(WARM_UP_SECONDS)
         for script in sorted(source.glob("testdata/api/*.txt")):
-            results.update(replay_script(script, url, skipped))
+            results.update(replay_script(script, url, ports, skipped))
     return results
 
 

@@ -5,7 +5,7 @@ import json
 import re
 import socket
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -82,11 +82,16 @@ def parse_script(text: str) -> Iterator[Request]:
         yield Request(number, method, target, notes, headers, body, lines[status + 1 :])
 
 
-def unescape(escape: str) -> str:
-    text = escape.encode().decode("unicode_escape")
-    if escape.startswith(r"\x"):  # bytes, which need not be valid UTF-8
-        return text.encode("latin-1").decode("utf-8", "surrogateescape")
-    return text
+def unescape(text: str) -> str:
+    """Replace the escapes of a Go string."""
+
+    def replace(match: re.Match[str]) -> str:
+        character = match[0].encode().decode("unicode_escape")
+        if match[0].startswith(r"\x"):  # a byte, which need not be valid UTF-8
+            return character.encode("latin-1").decode("utf-8", "surrogateescape")
+        return character
+
+    return re.sub(r"\\(?:x\w{2}|u\w{4}|U\w{8}|.)", replace, text)
 
 
 def expand(text: str, variables: Variables) -> str:
@@ -151,7 +156,9 @@ def encode(request: Request, url: str, variables: Variables) -> bytes:
         headers.append(f"X-API-Key: {key}")
     if "host" not in names:
         headers.append(f"Host: {urlsplit(url).netloc}")
-    if request.body and names.isdisjoint({"content-length", "transfer-encoding"}):
+    if "transfer-encoding" in names:
+        body = b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body)
+    elif request.body and "content-length" not in names:
         headers.append(f"Content-Length: {len(body)}")
     head = "\r\n".join([f"{request.method} {target} HTTP/1.1", *headers, "", ""])
     return head.encode("utf-8", "surrogateescape") + body
@@ -186,13 +193,22 @@ def drop_incomparable(request: Request, result: Result) -> None:
         result.headers.pop(name, None)
 
 
-def replay_script(script: Path, url: str, skipped: set[str]) -> dict[str, Result]:
+@contextmanager
+def unused_port() -> Iterator[str]:
+    """Reserve a port on which nothing listens."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield str(reserved.getsockname()[1])
+
+
+def replay_script(script: Path, url: str, ports: Variables, skipped: set[str]) -> dict[str, Result]:
     variables = {
         "ns": script.stem,
         "admin": ADMIN_KEY,
         "reader": READER_KEY,
         "source": "127.0.0.1",
         "leader": url,
+        **ports,
     }
     results = {}
     for request in parse_script(script.read_text()):
