@@ -45,6 +45,7 @@ MALFORMED = {400, 405, 415, 422}
 
 # These must be present, with any value.
 PROSE_FIELDS = {"detail", "notes", "reason", "title"}
+PROSE_PATHS = re.compile(r".*/codedNotes/\d+/text")
 TIME_PATHS = {"body/record/version"}
 
 # The leader counts the groups on a timer, so two runs of one version differ in these numbers.
@@ -177,9 +178,10 @@ def differences(old: JSON, new: JSON, path: str) -> Iterator[str]:
     if isinstance(old, dict) and isinstance(new, dict):
         for name in sorted(old.keys() - VOLATILE_FIELDS):
             child = f"{path}/{name}"
+            is_prose = name in PROSE_FIELDS or PROSE_PATHS.fullmatch(child)
             if name not in new:
                 yield f"{child} is missing"
-            elif name not in PROSE_FIELDS and child not in TIME_PATHS:
+            elif not is_prose and child not in TIME_PATHS:
                 yield from differences(old[name], new[name], child)
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for i, item in enumerate(old):
