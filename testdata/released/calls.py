@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -21,6 +22,7 @@ from harness import HERE, JSON, ROOT, build, cannot_run, cluster, require
 from replay import (
     ADMIN_KEY,
     READER_KEY,
+    Request,
     Result,
     json_or_text,
     parse_script,
@@ -40,8 +42,9 @@ RAFT_MODULES = [
 # For its first 10 seconds, a leader responds differently about rollouts.
 WARM_UP_SECONDS = 11
 
-# A later version may accept a request that the release refused with one of these statuses.
-MALFORMED = {400, 405, 415, 422}
+# A later version may accept a request that was refused with one of these statuses. That needs a
+# line in corrected only for the latest release: no earlier one is compared on such requests.
+REFUSED = {400, 405, 415, 422}
 
 # These must be present, with any value.
 PROSE_FIELDS = {"detail", "notes", "reason", "title"}
@@ -79,11 +82,14 @@ def includes(release: str, commit: str) -> bool:
     return git("rev-list", "--count", f"{release}..{commit}") == "0"
 
 
-def build_release(release: str, source: Path, binary: Path) -> None:
+def extract_release(release: str, source: Path) -> None:
     archive = f"{source}.tar"
     git("archive", "-o", archive, release)
     source.mkdir()
     subprocess.run(["tar", "-xf", archive], cwd=source, check=True)
+
+
+def build_release(source: Path, binary: Path) -> None:
     for module in RAFT_MODULES:
         subprocess.run(["go", "mod", "edit", "-require", module], cwd=source, check=True)
     build(source, binary, "-mod=mod", "-gcflags=-N -l -dwarf=false", "-ldflags=-w")
@@ -118,14 +124,11 @@ def replay_requests(source: Path, server: Path, skipped: set[str]) -> Results:
     return results
 
 
-def write_names(source: Path) -> set[str]:
-    """Return the names of the release's requests that can take a revision."""
-    return {
-        f"testdata/api/{script.name}:{request.line}"
-        for script in source.glob("testdata/api/*.txt")
-        for request in parse_script(script.read_text())
-        if request.method not in ("GET", "HEAD")
-    }
+def read_requests(source: Path) -> dict[str, Request]:
+    requests = {}
+    for script in sorted(source.glob("testdata/api/*.txt")):
+        requests.update(parse_script(script))
+    return requests
 
 
 def read_commands(release: str) -> dict[str, str]:
@@ -200,7 +203,7 @@ def stable_headers(result: Result) -> JSON:
     return result.headers
 
 
-def compare(expected: Results, actual: Results, accepted: set[str]) -> int:
+def compare(expected: Results, actual: Results) -> int:
     """Print the calls whose results differ, and return their number."""
     failed = 0
     for name, old in expected.items():
@@ -210,7 +213,7 @@ def compare(expected: Results, actual: Results, accepted: set[str]) -> int:
             *differences(stable_headers(old), stable_headers(new), "headers"),
             *differences(old.body, new.body, "body"),
         ]
-        if found and name not in accepted:
+        if found:
             failed += 1
             print(name, new.call, *found[:3], sep="\n    ")
     return failed
@@ -220,40 +223,99 @@ def corrections(source: Path) -> set[str]:
     file = source / "testdata/released/corrected"
     if not file.exists():
         return set()
-    return {line for line in file.read_text().split("\n") if " " in line}
+    lines = file.read_text().split("\n")
+    return {line for line in lines if " " in line and not line.startswith("#")}
+
+
+def require_calls(names: set[str], requests: dict[str, Request], commands: dict[str, str]) -> None:
+    """Exit unless each name is that of a replayed call."""
+    replayed = {name for name, request in requests.items() if not request.needs_follower}
+    unknown = sorted(names - replayed - commands.keys())
+    if unknown:
+        sys.exit(
+            f"corrected lists {', '.join(unknown)}, but no such call is replayed; "
+            "correct the name, or explain the change in its commit message instead"
+        )
+
+
+def print_unexpected_statuses(requests: dict[str, Request], results: Results) -> None:
+    """Print the requests that may test something other than what their script describes."""
+    for name, result in results.items():
+        want = requests[name].status
+        if result.status != want:
+            print(f"note: {name}: the release returns {result.status}, its script expects {want}")
+
+
+def compare_requests(
+    source: Path, old: Path, new: Path, accepted: set[str], is_latest: bool
+) -> int:
+    """Return the number of the release's requests whose results differ."""
+    requests = read_requests(source)
+
+    # A write that only one version accepts would shift every later revision.
+    unsent = {name for name in accepted & requests.keys() if requests[name].is_write}
+    expected = replay_requests(source, old, unsent)
+    print_unexpected_statuses(requests, expected)
+
+    left_out = {}
+    for name, request in requests.items():
+        if request.needs_follower:
+            left_out[name] = "need a follower that redirects"
+        elif name in accepted:
+            left_out[name] = "are listed in corrected"
+        elif name not in expected:
+            left_out[name] = "use a variable that no response supplied"
+        elif expected[name].status in REFUSED and not is_latest:
+            left_out[name] = "were refused, and the release is not the latest"
+            unsent.add(name)
+
+    actual = replay_requests(source, new, unsent)
+    compared = {name: result for name, result in expected.items() if name not in left_out}
+    failed = compare(compared, actual)
+    print(f"requests: {len(compared)} compared, {len(left_out)} left out")
+    for reason, count in Counter(left_out.values()).most_common():
+        print(f"    {count} {reason}")
+    return failed
+
+
+def compare_commands(
+    commands: dict[str, str], old: Path, new: Path, accepted: set[str], is_latest: bool
+) -> int:
+    """Return the number of results that differ, over the supported pairs of client and server."""
+    expected = replay_commands(commands, old, old)
+    compared = {name: result for name, result in expected.items() if name not in accepted}
+    pairs = [(new, new), (old, new)]
+    if is_latest:
+        pairs.append((new, old))
+    failed = 0
+    for client, server in pairs:
+        actual = replay_commands(commands, client, server)
+        failed += compare(compared, actual)
+    print(
+        f"commands: {len(compared)} compared for {len(pairs)} pairs of client and server, "
+        f"{len(expected) - len(compared)} listed in corrected"
+    )
+    return failed
 
 
 def compare_release(release: str, work: Path) -> int:
     """Return the number of calls whose results differ from those of the release."""
     source = work / "source"
-    old = work / "old/confman"
-    new = work / "new/confman"
-    build_release(release, source, old)
-    build(ROOT, new)
+    extract_release(release, source)
+    commands = read_commands(release)
+    is_latest = includes(release, LATEST)
     new_corrections = corrections(ROOT) - corrections(source)
     accepted = {line.split(" ")[0] for line in new_corrections}
+    if is_latest:
+        require_calls(accepted, read_requests(source), commands)
 
-    # A write that only one version accepts would shift every later revision.
-    corrected_writes = accepted & write_names(source)
-    expected = replay_requests(source, old, corrected_writes)
-    malformed = {name for name, result in expected.items() if result.status in MALFORMED}
-    for name in malformed:
-        del expected[name]
-    actual = replay_requests(source, new, malformed | corrected_writes)
-    failed = compare(expected, actual, accepted)
-    total = len(expected)
-
-    commands = read_commands(release)
-    expected = replay_commands(commands, old, old)
-    pairs = [(new, new), (old, new)]
-    if includes(release, LATEST):
-        pairs.append((new, old))
-    for client, server in pairs:
-        actual = replay_commands(commands, client, server)
-        failed += compare(expected, actual, accepted)
-        total += len(expected)
-
-    print(f"{failed} of {total} requests and commands differ from {release}")
+    old = work / "old/confman"
+    new = work / "new/confman"
+    build_release(source, old)
+    build(ROOT, new)
+    failed = compare_requests(source, old, new, accepted, is_latest)
+    failed += compare_commands(commands, old, new, accepted, is_latest)
+    print(f"{failed} results differ from {release}")
     return failed
 
 

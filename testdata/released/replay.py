@@ -30,13 +30,21 @@ Variables = dict[str, str]
 
 @dataclass
 class Request:
-    line: int
     method: str
     target: str
     notes: list[str]
     headers: list[str]
     body: list[str]
+    status: int  # what the script expects
     expected: list[str]  # the lines below the status
+
+    @property
+    def is_write(self) -> bool:
+        return self.method not in ("GET", "HEAD")
+
+    @property
+    def needs_follower(self) -> bool:
+        return "@redirect" in self.notes
 
 
 @dataclass
@@ -72,14 +80,19 @@ def paragraphs(text: str) -> Iterator[tuple[int, list[str]]]:
             lines = []
 
 
-def parse_script(text: str) -> Iterator[Request]:
-    for number, lines in paragraphs(text):
+def parse_script(script: Path) -> dict[str, Request]:
+    """Return the requests of a script by name."""
+    requests = {}
+    for number, lines in paragraphs(script.read_text()):
         method, target, *notes = lines[0].split(" ")
-        status = next(i for i, line in enumerate(lines) if re.match(r"[1-5]\d\d( |$)", line))
-        sent = lines[1:status]
+        end = next(i for i, line in enumerate(lines) if re.match(r"[1-5]\d\d( |$)", line))
+        sent = lines[1:end]
         headers = [line for line in sent if not line.startswith(">")]
         body = [line[2:] for line in sent if line.startswith(">")]
-        yield Request(number, method, target, notes, headers, body, lines[status + 1 :])
+        status = int(lines[end][:3])
+        name = f"testdata/api/{script.name}:{number}"
+        requests[name] = Request(method, target, notes, headers, body, status, lines[end + 1 :])
+    return requests
 
 
 def unescape(text: str) -> str:
@@ -211,14 +224,13 @@ def replay_script(script: Path, url: str, ports: Variables, skipped: set[str]) -
         **ports,
     }
     results = {}
-    for request in parse_script(script.read_text()):
-        name = f"testdata/api/{script.name}:{request.line}"
-        if "@redirect" in request.notes or name in skipped:
+    for name, request in parse_script(script).items():
+        if request.needs_follower or name in skipped:
             continue
         try:
             message = encode(request, url, variables)
         except (KeyError, ValueError):
-            continue  # it needs a variable that a single node does not provide
+            continue  # no earlier response has supplied one of its variables
         result = send(request, url, message)
         capture_response(request.expected, result, variables)
         drop_incomparable(request, result)
