@@ -119,6 +119,10 @@ func TestAccessMatrix(t *testing.T) {
 				t.Errorf("%s and %s require different roles, but parameters are parsed after authorization",
 					operationName(rt), operationName(operations[0]))
 			}
+			if rt.readsPast != operations[0].readsPast {
+				t.Errorf("%s and %s differ in readsPast, but it is checked before a parameter selects one",
+					operationName(rt), operationName(operations[0]))
+			}
 		}
 	}
 	slices.Sort(listed)

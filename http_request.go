@@ -117,7 +117,7 @@ func (c *request) checkPastAllowed() error {
 	if c.isWrite() {
 		return errBadRequest.errorf("a past state is read-only; restore it with PUT /api/v1/config/%s?from=%s", c.ns, c.ref)
 	}
-	if !strings.HasPrefix(c.route.pattern, "/api/v1/config/") && !strings.HasSuffix(c.route.pattern, "/keys") {
+	if !c.route.readsPast {
 		return errBadRequest.errorf("this route only serves the current state; remove @%s", c.ref.when)
 	}
 	return nil
