@@ -1203,7 +1203,7 @@ func (spec *apiSpec) check(method, target string, resp *httpResponse) error {
 		declared = spec.unrouted[resp.status]
 	}
 	if declared == nil {
-		return fmt.Errorf("status %d is not documented", resp.status)
+		return fmt.Errorf("status %d is not documented; list an error in extraErrorStatuses, and a success in openapi.json", resp.status)
 	}
 	declared.seen.Add(1)
 	m := declared.mediaTypes(target)[mediaType]

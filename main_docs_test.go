@@ -127,9 +127,12 @@ func TestManualNames(t *testing.T) {
 	}
 
 	tests := strings.Join(found(sources(t, true), `func (Test\w+)`), " ")
-	for _, name := range found(text(t, "CONTRIBUTING.md"), `-run ([A-Z][a-z]\w*)`) {
-		if !strings.Contains(tests, name) {
-			t.Errorf("CONTRIBUTING.md uses -run %s, which matches no test", name)
+	for _, pattern := range found(text(t, "CONTRIBUTING.md"), `-run '?([A-Z][a-z][\w|/]*)`) {
+		for alternative := range strings.SplitSeq(pattern, "|") {
+			name, _, _ := strings.Cut(alternative, "/")
+			if !strings.Contains(tests, name) {
+				t.Errorf("CONTRIBUTING.md uses -run %s, which matches no test", name)
+			}
 		}
 	}
 }
