@@ -564,12 +564,13 @@ func TestDeploy(t *testing.T) {
 }
 
 // TestWorkflows checks that the GitHub workflows use the latest patch release of go.mod's Go
-// version, and that a release passes CI and is scanned for vulnerabilities before it is built.
+// version, and that a release passes CI, is scanned for vulnerabilities and meets the latency
+// targets before it is built.
 func TestWorkflows(t *testing.T) {
 	t.Parallel()
 	version := regexp.QuoteMeta(found(text(t, "go.mod"), `(?m)^go (\d+\.\d+)`)[0])
 	for file, want := range map[string]string{
-		"release.yml": `(?s)uses: \S+/ci\.yml.*needs: ci.*go-version: '` + version + `'.*check-latest: true.*/govulncheck@.*run: deploy/release`,
+		"release.yml": `(?s)uses: \S+/ci\.yml.*needs: ci.*go-version: '` + version + `'.*check-latest: true.*/govulncheck@.*-bench Targets( #|\n).*run: deploy/release`,
 		"ci.yml":      `(?s)push:.*pull_request:.*workflow_call:.*image: golang:` + version + `-.*run: \.ci/run.*macos:\s+if: github.ref_type != 'tag'.*go-version: '` + version,
 	} {
 		if !regexp.MustCompile(want).MatchString(text(t, ".github/workflows/"+file)) {

@@ -1,6 +1,6 @@
-# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed and all of
-# ci.yml passes. A tag with a suffix, such as v1.3.0-rc1, becomes a prerelease. deploy/release
-# refuses a tag that the binary does not report.
+# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed, all of ci.yml
+# passes, and the latency targets are met. A tag with a suffix, such as v1.3.0-rc1, becomes a
+# prerelease. deploy/release refuses a tag that the binary does not report.
 name: release
 on:
   push:
@@ -24,6 +24,7 @@ jobs:
           go-version: '1.26' # go-version-file would select 1.26.0, without the security fixes
           check-latest: true
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
+      - run: go test -run '^$' -bench Targets # without -short, a missed target fails
       - run: deploy/release
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$PRERELEASE" dist/*
         env:
