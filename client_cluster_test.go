@@ -134,7 +134,7 @@ func TestDiscoveredNodes(t *testing.T) {
 		{"https://localhost:1", "127.0.0.1", "1 2 3"},
 		{"https://localhost:9", "127.0.0.1", ""},
 		{"https://localhost:1", "10.0.1.10", ""},
-		{"https://confman.example.com https://[::1]:1", "10.0.1.10", ""},
+		{"https://[::1]:1 https://confman.example.com", "10.0.1.10", ""},
 	} {
 		transport := roundTripFunc(func(*http.Request) (*http.Response, error) {
 			w := httptest.NewRecorder()
@@ -218,6 +218,55 @@ func TestInstanceMovesBetweenClusters(t *testing.T) {
 	if notes := svc.readNotes(); slices.Contains(notes, "later") {
 		t.Errorf("got %q while the restored cluster serves", notes)
 	}
+}
+
+// TestInstanceOnOldCluster checks that an instance which has never left the old cluster does not make its
+// host forget the restored one.
+func TestInstanceOnOldCluster(t *testing.T) {
+	t.Parallel()
+	old, restored := startWithCopy(t)
+	restored.put(t, "web", "LEVEL", "rotated")
+	s := newShell(t, readerKey, old, restored)
+	svc := s.startService("-splay", "0s", "web", "--", "sh", "-c", noteScript)
+	svc.waitForNote("old")
+	s.useNodes(restored, old)
+	s.wantJobLevel("rotated", "web")
+
+	old.put(t, "web", "LEVEL", "late")
+	svc.waitForNote("late")
+	s.useNodes(old, restored)
+	s.wantJobLevel("rotated", "web")
+}
+
+// TestNodesOfWronglyListedCopy checks that a host learns the nodes of the cluster to which it has moved,
+// and forgets them once the address of that cluster is removed.
+func TestNodesOfWronglyListedCopy(t *testing.T) {
+	t.Parallel()
+	tls, caFile := withOwnCA(t)
+	production := startTLSCluster(t, 1, tls).nodes[0]
+	production.put(t, "web", "LEVEL", "production")
+	copies := newCluster(t, 1, tls)
+	copied := copies.nodes[0]
+	copied.url = "https://" + copied.api
+	copied.restore(t, production.backup(t, "").file)
+	copies.start()
+	copied.put(t, "web", "LEVEL", "copy")
+
+	// The copy's node is listed under another name, which sorts after production's.
+	_, port, _ := net.SplitHostPort(copied.api)
+	alias := &node{url: "https://localhost:" + port}
+	s := newShell(t, readerKey, production)
+	s.env = append(s.env, "CONFMAN_CA="+caFile)
+	s.wantJobLevel("production", "web")
+	s.useNodes(alias, production)
+	s.wantJobLevel("copy", "web")
+	if nodes := globIn(cacheDirIn(s.dir), "confman/nodes-*"); !strings.Contains(text(t, nodes[0]), copied.url) {
+		t.Error("the host has not learned the copy's node")
+	}
+
+	s.useNodes(production)
+	mustContain(t, s.wantJobLevel("production", "web"), "fewer changes")
+	wantSilence(t, s.wantJobLevel("production", "web"))
 }
 
 // TestFailoverWithinRestoredCluster checks that neither a restore nor a dead load balancer makes a
@@ -329,10 +378,7 @@ func TestBackupOfCopy(t *testing.T) {
 		s.mustRun("backup", "night") // as every night after a real restore
 
 		s.useNodes(original)
-		code, _, stderr := s.run("", "backup", "night")
-		if code != 1 || !strings.Contains(stderr, "copy") || strings.Contains(stderr, "-restore") {
-			t.Errorf("got exit code %d, %q; want 1, and no advice to restore a copy's backup", code, stderr)
-		}
+		s.wantExit(1, "", "backup night", "copy's", "lost its data")
 		if err := os.Remove(filepath.Join(s.dir, "night")); err != nil {
 			t.Fatal(err)
 		}

@@ -486,7 +486,11 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	ctx, cancel := withSilenceTimeout(ctx, probeTimeout)
 	defer cancel()
 	cluster, err := c.getCluster(ctx)
-	if cluster.PlainHTTP || slices.ContainsFunc(known, cluster.isTunnel) {
+	source := known[0] // if a discovered node has responded, as for a login of an older version
+	if slices.Contains(known, c.urls[0]) {
+		source = c.urls[0]
+	}
+	if cluster.PlainHTTP || cluster.isTunnel(source) {
 		return nil, err
 	}
 	for _, n := range cluster.Nodes {

@@ -58,23 +58,21 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references, sk
 	return ls, nil
 }
 
-// cachedRevisions returns what earlier processes have read from the client's addresses. Of another
-// application, only a restore counts: a developer may run a server for each project at one address.
+// cachedRevisions returns what earlier processes have read from the client's addresses.
 func (c *apiClient) cachedRevisions(namespaces references) (seen seenRevisions) {
-	revisionIn := func(paths []string) uint64 {
-		l, _ := readNewestLayer(paths, c.pinnedCAs())
-		return max(l.ClusterRevision, l.revision()) // an older version has cached only the latter
-	}
 	for _, ref := range namespaces {
 		paths, _ := c.cachePaths(ref, nil) // without a directory, nothing is cached
-		seen.current = max(seen.current, revisionIn(paths))
+		for _, path := range paths {
+			seen.current = max(seen.current, c.revisionIn(path))
+		}
 	}
-	seen.highest = max(seen.current, lastRestore(revisionIn(c.newestCachePaths())))
+	seen.highest = max(seen.current, c.cachedRestore())
 	return seen
 }
 
-// newestCachePaths returns, for each of the client's addresses, the namespace that was cached last.
-func (c *apiClient) newestCachePaths() (paths []string) {
+// cachedRestore returns the lastRestore of the namespace that was cached last, by any application. The
+// rest of its revision does not count: a developer may run a server for each project at one address.
+func (c *apiClient) cachedRestore() (restore uint64) {
 	patterns, _ := c.cachePaths(reference{ns: "*"}, nil)
 	for _, pattern := range patterns {
 		var newest string
@@ -84,11 +82,15 @@ func (c *apiClient) newestCachePaths() (paths []string) {
 				newest, written = path, info.ModTime()
 			}
 		}
-		if newest != "" {
-			paths = append(paths, newest)
-		}
+		restore = max(restore, lastRestore(c.revisionIn(newest)))
 	}
-	return paths
+	return restore
+}
+
+// revisionIn returns the highest revision that a cache file records, or 0.
+func (c *apiClient) revisionIn(path string) uint64 {
+	l, _ := readNewestLayer([]string{path}, c.pinnedCAs())
+	return max(l.ClusterRevision, l.revision()) // an older version has cached only the latter
 }
 
 // cacheIfOffline returns the cached settings if no node accepts a connection, and otherwise nil.
@@ -114,8 +116,31 @@ func warnCachedStart(cached layers, cause error) {
 	}
 }
 
+// cachedNodes is the file in which run keeps the nodes that it has discovered. Older versions wrote only
+// the first two fields.
+type cachedNodes struct {
+	Nodes    []string  `json:"nodes,omitzero"`
+	Fetched  time.Time `json:"asked,omitzero"`
+	Source   string    `json:"source,omitzero"`   // the given address that has led to them
+	Revision uint64    `json:"revision,omitzero"` // of their cluster
+}
+
+// readCachedNodes returns the nodes in a file. It returns none if the user has removed their source
+// from the given addresses, because that may have been another cluster's.
+func readCachedNodes(path string, given []string) (cached cachedNodes) {
+	data, err := os.ReadFile(path)
+	if err != nil || json.Unmarshal(data, &cached) != nil || !allHTTPS(cached.Nodes) {
+		return cachedNodes{}
+	}
+	if cached.Source != "" && !slices.Contains(given, cached.Source) {
+		return cachedNodes{}
+	}
+	return cached
+}
+
 // addCachedNodes lets a host that is given one node, as by a sign-in link, fail over to the others.
-// Call refresh once the cluster has responded: it discovers them again if a day has passed.
+// Call refresh once the cluster has responded: it discovers them again if a day has passed, or if the
+// host has moved to another cluster.
 func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 	if c.fromLogin {
 		return func() { c.refreshNodes(ctx) }
@@ -125,29 +150,30 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 	}
 
 	given := c.urls
-	var cached savedLogin
+	var cached cachedNodes
 	path, pathErr := hashedCachePath("nodes", "nodes", c.identity.smallestURL())
-	data, err := os.ReadFile(path)
-	if pathErr == nil && err == nil {
-		err = json.Unmarshal(data, &cached)
-		if err == nil && allHTTPS(cached.Nodes) {
-			c.urls = uniqueStrings(given, cached.Nodes)
-		}
+	if pathErr == nil {
+		cached = readCachedNodes(path, given)
+		c.urls = uniqueStrings(given, cached.Nodes)
 	}
 
 	return func() {
-		if time.Since(cached.NodesFetched) < nodeRefreshInterval {
+		seen := c.cluster.state()
+		hasMoved := lastRestore(cached.Revision) != lastRestore(seen.highest)
+		if time.Since(cached.Fetched) < nodeRefreshInterval && !hasMoved {
 			return
 		}
 		nodes, err := c.discoverNodes(ctx, given)
 		if err != nil {
 			return // the next start tries again
 		}
+		latest := cachedNodes{Nodes: nodes, Fetched: time.Now(), Source: cached.Source, Revision: seen.current}
+		if slices.Contains(given, c.urls[0]) {
+			latest.Source = c.urls[0]
+		}
 		c.urls = uniqueStrings(c.urls, nodes)
 		if pathErr == nil { // an unwritable cache has been reported
-			replaceFile(path, func(f *os.File) error {
-				return json.MarshalWrite(f, savedLogin{Nodes: nodes, NodesFetched: time.Now()})
-			})
+			replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, latest) })
 		}
 	}
 }
@@ -236,7 +262,7 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 		}
 		l := ls[i]
 		l.CAs = c.pinnedCAs()
-		l.ClusterRevision = c.cluster.state().highest
+		l.ClusterRevision = max(l.ClusterRevision, c.cluster.state().highest)
 		if l.Entries != nil { // an older version needs every variable, whatever this process uses
 			l.Values, _, _ = processNaming.variables(l.Entries)
 		}
@@ -284,6 +310,10 @@ func (c serviceCache) write(good layers) { c.client.writeCache(c.namespaces, goo
 
 // writeLatest caches the latest settings of one layer, for the offline starts of every service.
 func (c serviceCache) writeLatest(index int, l layer) error {
+	l.ClusterRevision = 0
+	if !c.client.cluster.state().hasMoved { // another process may have read a restored cluster meanwhile
+		l.ClusterRevision = c.client.cachedRestore()
+	}
 	return c.client.writeCache(references{c.namespaces[index]}, layers{l})
 }
 

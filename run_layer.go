@@ -25,7 +25,7 @@ type layer struct {
 	At      time.Time             `json:"at"`               // when it was fetched
 	CAs     []string              `json:"cas,omitzero"`     // in a cache file: those that its writer had pinned
 
-	// In a cache file: the highest revision that its writer had read from any cluster.
+	// In a cache file: the highest revision that its host had read from any cluster.
 	ClusterRevision uint64 `json:"clusterRevision,omitzero"`
 
 	// Set by prepareLayer.
