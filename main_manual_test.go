@@ -176,8 +176,8 @@ sed -i s/10.0.1.10/10.0.1.20/ "$printed"
 	})
 }
 
-// TestManualCopy follows the recipe for a copy on a second machine, while production runs. The shell
-// there has production's address.
+// TestManualCopy follows the recipe for a copy twice on a second machine, while production runs. The
+// shell there has production's address and API key.
 func TestManualCopy(t *testing.T) {
 	t.Parallel()
 	_, section, _ := strings.Cut(text(t, "docs/recovery.md"), "\n## Make a copy")
@@ -187,7 +187,8 @@ func TestManualCopy(t *testing.T) {
 		recipe += block[1]
 	}
 	recipe = strings.NewReplacer(
-		"confman init 10.0.2.10", `script -qefc "confman init 10.0.1.20" printed`,
+		"confman init 10.0.2.10", `script -aqefc "confman init 10.0.1.20" printed`,
+		"10.0.2.10", "10.0.1.20",
 		"'LINK'", `$(grep -o 'https://.*#key=[^[:space:]]*' printed)`,
 		"systemctl start confman", "systemctl start confman; until curl -sfk https://10.0.1.20:5000/health/ready; do sleep 0.1; done",
 	).Replace(recipe)
@@ -202,19 +203,24 @@ confman key add ci -role admin >ci.key
 confman key add shop -role app -namespaces web >old-shop.key
 confman key rotate shop >shop.key
 confman backup confman.backup
+export CONFMAN_KEY=$(cat ci.key)
 on 10.0.1.20 'systemctl stop confman; umount -l /var/lib/confman; mount -t tmpfs none /var/lib; systemctl start confman'
 `
 	const checks = `
+[ "$(confman get web)" = GREETING=hello ]
 confman set web GREETING=staging
 for key in ci old-shop shop; do
-	CONFMAN_KEY=$(cat $key.key) confman get web GREETING 2>&1 | grep -q 'unknown API key' || echo "the copy accepts $key" >>wrong
+	status=$(curl -sk -o /dev/null -w '%{http_code}' -H "X-API-Key: $(cat $key.key)" https://10.0.1.20:5000/api/v1/whoami)
+	[ "$status" = 401 ]
 done
+sleep 1 # the recipe names a directory after the time
 `
-	onSpare := "set -eo pipefail\ncd\n" + recipe + "set +o pipefail\n" + checks + "confman get web >in-copy\n"
+	// The spare has a home directory of its own, for the login.
+	onSpare := "set -eo pipefail\ncd\nHOME=$PWD/spare\n" + strings.Repeat(recipe+checks, 2) + "confman get web >in-copy\n"
 	blocks := []manualBlock{
 		{text: production + "cat >recipe <<'END'\n" + onSpare + "END\non 10.0.1.20 'bash ~/recipe' >recipe.log 2>&1\n", hidden: true},
-		{text: "cat in-copy || cat recipe.log\ncat wrong 2>/dev/null || true\n", output: "GREETING=staging\n"},
-		{text: "CONFMAN_KEY=$(cat ci.key) command confman get web\n", output: "GREETING=hello\n"},
+		{text: "cat in-copy || cat recipe.log\n", output: "GREETING=staging\n"},
+		{text: "command confman get web\n", output: "GREETING=hello\n"},
 	}
 	checkBlockOutputs(t, "docs/recovery.md", blocks, runBlocks(t, blocks, firstWeekScript))
 }
