@@ -250,9 +250,19 @@ func (n *node) restore(tb testing.TB, backup string) {
 func (n *node) startCopy(tb testing.TB) *node {
 	tb.Helper()
 	c := newCluster(tb, 1)
-	c.nodes[0].restore(tb, n.backup(tb, "").file)
+	restored := c.nodes[0]
+	restored.restore(tb, n.backup(tb, "").file)
+
+	// Otherwise it would look for the original cluster for several seconds.
+	var identity dirIdentity
+	if err := identity.open(restored.data, restored.id, true); err != nil {
+		tb.Fatal(err)
+	}
+	if err := identity.setNoOldCluster(true); err != nil {
+		tb.Fatal(err)
+	}
 	c.start()
-	return c.nodes[0]
+	return restored
 }
 
 // entriesByKey returns the node's local copy of a namespace.
