@@ -350,6 +350,11 @@ type rolloutVerdict struct {
 	Starting int              `json:"starting,omitzero"` // instances yet to pass a passed change
 	Delivery *deliveryVerdict `json:"delivery,omitzero"` // the change's delivery, if it used ?now
 
+	// Silent counts the instances that have checked in since the write in ?revision, and then left
+	// the group without the change or a replacement. SilentNames has those that the leader knows.
+	Silent      int      `json:"silent,omitzero"`
+	SilentNames []string `json:"silentNames,omitzero"`
+
 	// Only in rolloutList.LockedOut.
 	Expired     bool `json:"expired,omitzero"`     // it checked in until its credential expired
 	LacksChange bool `json:"lacksChange,omitzero"` // it had not passed ?revision by then

@@ -81,6 +81,15 @@ func TestRolloutFailure(t *testing.T) {
 		verdict := rolloutVerdict{Actor: "app", Command: "node", IDPrefix: rolling[1:] + "-", Size: 2, State: rolloutInProgress, Outcome: outcome}
 		return rolloutList{Known: true, Items: []rolloutVerdict{verdict}}
 	}
+	silent := func(names ...string) rolloutList {
+		list := group(changeInconclusive)
+		g := &list.Items[0]
+		g.Size, g.Passed = 1, 1
+		g.Members = []instanceVerdict{{ID: g.IDPrefix + "a"}}
+		g.Silent, g.SilentNames = 1, names
+		return list
+	}
+	both := "a" + rolling + ":running:1 b" + rolling + ":running:1"
 	for _, test := range []struct {
 		before, after string
 		verdicts      rolloutList
@@ -105,6 +114,8 @@ func TestRolloutFailure(t *testing.T) {
 		{after: "a" + rolling + ":running:2", verdicts: group(changeFailed), want: "node .* failed", rollsBack: true},
 		{verdicts: group(changePartial), want: "fail their probe"},
 		{verdicts: group(changeInconclusive), want: "^-wait expired"},
+		{before: both, verdicts: silent("node@c"), want: "1 of 2 [^@]*node@c$"},
+		{before: both, verdicts: silent(), want: "1 of 2 [^@]*node@b[^@]*$"},
 		{after: "a" + rolling + ":running:2", want: "no leader has a verdict", rollsBack: true},
 		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone .API key app.: node@a$", rollsBack: true},
 	} {

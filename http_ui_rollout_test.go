@@ -162,6 +162,27 @@ func TestConsoleDeletedLayer(t *testing.T) {
 	p.waitText("cannot be restored: LEVEL must be", ".rollout")
 }
 
+// TestConsoleSilentInstance saves a change, after which the only instance of a group checks in once
+// more. The leader must keep listing that group, although it is empty.
+func TestConsoleSilentInstance(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "shop", "LEVEL", "1")
+	s := newShell(t, n.addKey(t, "shop", "app", "shop"), n)
+	s.startService("-rolling", "-healthy", "1s", "shop", "--", "sleep", "600")
+	n.waitForRollout(t, "shop", rolloutComplete, 1)
+	worker := playInstance(t, n, n.addKey(t, "worker", "app", "shop"), "shop")
+	p := b.openSignedIn(n, adminKey, "#/shop/LEVEL")
+	p.fill("Value", "2")
+	p.save()
+
+	worker.in.Health = healthTrying // so that it gets no turn
+	worker.latest()
+	p.waitText(worker.in.Name, "#toast")
+	p.waitText("1 of 2 instances updated", "#toast")
+	newShell(t, adminKey, n).wantExit(1, "", "set shop LEVEL=2 -wait 1s", "1 of 2", worker.in.Name)
+}
+
 // TestConsoleRollbackByOtherGroup saves a value that one group rejects without a rollback, before another
 // has it rolled back.
 func TestConsoleRollbackByOtherGroup(t *testing.T) {

@@ -475,6 +475,80 @@ func TestWaitAfterOutage(t *testing.T) {
 	s.wantExit(0, "", "set shop LEVEL=2 -wait 3m", "4 of 4")
 }
 
+// holdFirstTurn writes LEVEL=2 and keeps the first instance in its turn until release. It returns the
+// others, once they have checked in since the write.
+func (g *appGroup) holdFirstTurn() (waiting []*service, release func()) {
+	g.t.Helper()
+	release = g.linger(g.instances...)
+	g.set("2")
+	first := g.waitForLingering()
+	eventually(g.t, waitTimeout, func() error {
+		programs := g.c.leader().listPrograms(g.t, "shop")
+		told := slices.DeleteFunc(programs, func(p runningProgram) bool {
+			return !strings.Contains(p.Reason, fmt.Sprintf("[%d]", first.cmd.Process.Pid))
+		})
+		if len(told) < len(g.instances)-1 {
+			return fmt.Errorf("the leader has named the first instance only to %+v", told)
+		}
+		return nil
+	})
+	waiting = slices.DeleteFunc(slices.Clone(g.instances), func(svc *service) bool { return svc == first })
+	return waiting, release
+}
+
+// TestWaitForSilentInstance checks that -wait does not overlook a suspended supervisor, whose
+// application still runs the old value.
+func TestWaitForSilentInstance(t *testing.T) {
+	g := startAppGroup(t, 1, "restart")
+	n := g.c.nodes[0]
+	waiting, release := g.holdFirstTurn()
+	suspended := waiting[0]
+	suspended.cmd.Process.Signal(syscall.SIGSTOP)
+	defer suspended.cmd.Process.Signal(syscall.SIGCONT)
+	g.remove(suspended)
+	release()
+	g.wantSettled("2")
+	suspended.checkFile("conf", "1")
+	s := newShell(t, adminKey, n)
+	s.wantExit(1, "", "set shop LEVEL=2 -wait 1s", "3 of 4", fmt.Sprint(suspended.cmd.Process.Pid))
+
+	n.stop()
+	g.c.start()
+	g.waitFor(rolloutComplete)
+	s.wantExit(1, "", "set shop LEVEL=2 -wait 1s", "3 of 4")
+
+	suspended.cmd.Process.Signal(syscall.SIGCONT)
+	s.wantExit(0, "", "set shop LEVEL=2 -wait 3m", "4 of 4")
+	suspended.checkFile("conf", "2")
+}
+
+// TestWaitForKilledInstances checks that -wait succeeds after a SIGKILL that follows a SIGTERM, and
+// after one whose instance is replaced.
+func TestWaitForKilledInstances(t *testing.T) {
+	t.Parallel()
+	for name, kill := range map[string]func(*appGroup, *service){
+		"stopping": func(g *appGroup, svc *service) {
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			g.remove(svc)
+			g.waitFor(rolloutInProgress)
+			g.powerOff(svc)
+		},
+		"replaced": func(g *appGroup, svc *service) {
+			g.powerOff(svc)
+			g.restart(svc).waitForNote("1")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := startAppGroup(t, 1, "restart")
+			waiting, release := g.holdFirstTurn()
+			kill(g, waiting[0])
+			release()
+			progress := fmt.Sprintf("%d of %[1]d", len(g.instances))
+			newShell(t, adminKey, g.c.nodes...).wantExit(0, "", "set shop LEVEL=2 -wait 3m", progress)
+		})
+	}
+}
+
 // TestRolloutDuringDeployment checks that a good change reaches the instances that replace the old
 // ones, each of which is stopped in its turn.
 func TestRolloutDuringDeployment(t *testing.T) {

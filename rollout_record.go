@@ -1,9 +1,13 @@
 // This file defines what the decisions in rollout.go work on: the record of a group, which outlasts
-// its leader, and the members, which each leader learns from their check-ins.
+// its leader, and the members, which each leader learns from their check-ins. It also remembers
+// former members, for -wait alone.
 
 package main
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A groupRecord is the state of a group that check-ins cannot rebuild. Only the leader writes it,
 // and rollout_store.go keeps it for the next one. Its times are in Unix milliseconds.
@@ -91,6 +95,17 @@ type presenceRecord struct {
 
 	// ExpiredWith is what every member had passed, if the group is locked out by an expiry.
 	ExpiredWith revisions `json:"expiredWith,omitzero"`
+
+	// Awaited is the instances that a new leader must hear from before -wait succeeds. It is zero
+	// unless one of them lacks a change. No decision reads it.
+	Awaited headcount `json:"awaited,omitzero"`
+}
+
+// A headcount stands for instances whose names are unknown.
+type headcount struct {
+	Revision uint64 `json:"revision"`        // they count for the writes up to this one
+	Size     int    `json:"size"`            // those that may run without these writes
+	Vacant   int    `json:"vacant,omitzero"` // others that have left, and that new members replace first
 }
 
 // A rolloutPhase is how far a group has got with Target.
@@ -159,6 +174,7 @@ const (
 // A groupMember is the leader's view of an instance.
 type groupMember struct {
 	instanceStatus
+	checkInSpan
 	id, name           string
 	seq                uint64
 	startedAt, heardAt time.Time
@@ -192,6 +208,19 @@ func (m *groupMember) isWornOut() bool {
 	return m.Outcome == trialRecovered && m.Recoveries > maxRetries
 }
 
+// taken returns the settings that a member has finished taking. After a restart, it must pass first.
+func (m *groupMember) taken() revisions {
+	wasRestarted := m.OnTrial || m.Forced || m.Tried != nil
+	if !wasRestarted {
+		return m.Running
+	}
+	taken := slices.Clone(m.Running)
+	for layer := range taken {
+		taken[layer] = min(taken[layer], m.passed.at(layer))
+	}
+	return taken
+}
+
 func isHealthy(m *groupMember) bool { return m.Health == healthOK }
 
 func isFailing(m *groupMember) bool { return m.Health == healthFailing }
@@ -199,4 +228,173 @@ func isFailing(m *groupMember) bool { return m.Health == healthFailing }
 // inState matches the members that are in one of the states.
 func inState(states instanceState) func(*groupMember) bool {
 	return func(m *groupMember) bool { return m.is(states) }
+}
+
+// Former members. A rollout continues without a member that falls silent, but that may be cut off
+// and still run old settings. So a change does not pass while a member that has checked in since the
+// write is silent without it. The member may have been killed instead, and counts as replaced once
+// the group is again as large as at the write and at that member's last check-in.
+
+// maxDeparted is how many former members a group knows by name. They do not count against the
+// principal's limits.
+const maxDeparted = 100
+
+// A checkInMark places a check-in among the others of its group, and among the writes.
+type checkInMark struct{ number, revision uint64 }
+
+// A checkInSpan is when an instance is known to have run. first is zero if this leader did not see
+// it start.
+type checkInSpan struct{ first, last checkInMark }
+
+func (s checkInSpan) isHeardSince(revision uint64) bool { return s.last.revision >= revision }
+
+func (s checkInSpan) spansWrite(revision uint64) bool {
+	return s.first.revision < revision && s.isHeardSince(revision)
+}
+
+func (s checkInSpan) spansCheckIn(mark checkInMark) bool {
+	return s.first.number <= mark.number && mark.number <= s.last.number
+}
+
+// A formerMember is what the leader keeps of a member that has left, for groupMemory.
+type formerMember struct {
+	checkInSpan
+	id, name string
+	heardAt  time.Time
+	isSilent bool // it has not reported its exit
+	taken    revisions
+}
+
+func (m formerMember) isAwaited(layer int, revision uint64) bool {
+	return m.isSilent && m.isHeardSince(revision) && m.taken.at(layer) < revision
+}
+
+// A departures holds the former members of a group.
+type departures struct {
+	checkIns uint64         // the last checkInMark.number
+	departed []formerMember // oldest first
+
+	// unnamed counts those that have yet to reach a new leader, or that were beyond maxDeparted.
+	unnamed   headcount
+	unnamedAt time.Time // when one of them may last have checked in
+}
+
+// noteArrival handles the check-in that makes an instance a member, and returns checkInSpan.first.
+func (d *departures) noteArrival(in checkIn, mark checkInMark) (first checkInMark) {
+	i := slices.IndexFunc(d.departed, func(m formerMember) bool { return m.id == in.ID })
+	switch {
+	case i >= 0:
+		first = d.departed[i].first
+		d.departed = slices.Delete(d.departed, i, i+1)
+	case in.Running == nil: // it is about to start
+		first = mark
+	default:
+		d.unnamed.Size = max(d.unnamed.Size-1, 0)
+	}
+	return first
+}
+
+// remember makes a member a former one.
+func (g *rolloutGroup) remember(m *groupMember) {
+	g.departed = append(g.departed, formerMember{
+		checkInSpan: m.checkInSpan, id: m.id, name: m.name, heardAt: m.heardAt, isSilent: m.exit == "", taken: m.taken(),
+	})
+	if len(g.departed) <= maxDeparted {
+		return
+	}
+
+	oldest := g.departed[0]
+	g.departed = slices.Delete(g.departed, 0, 1)
+	layer, revision := g.lastWrite()
+	if g.unnamed.Revision != revision {
+		g.unnamed = headcount{Revision: revision}
+	}
+	switch {
+	case oldest.isAwaited(layer, revision):
+		g.unnamed.Size++
+		g.unnamedAt = oldest.heardAt
+	case oldest.spansWrite(revision):
+		g.unnamed.Vacant++
+	}
+}
+
+// expireDepartures stops waiting for the former members that have been silent for groupMemory.
+func (d *departures) expireDepartures(now time.Time) {
+	d.departed = slices.DeleteFunc(d.departed, func(m formerMember) bool { return now.Sub(m.heardAt) > groupMemory })
+	if now.Sub(d.unnamedAt) > groupMemory {
+		d.unnamed.Size = 0
+	}
+}
+
+// lastWrite returns the newest write to the group's layers, as of the last decision.
+func (g *rolloutGroup) lastWrite() (layer int, revision uint64) {
+	revision = slices.Max(g.facts.latest)
+	return slices.Index(g.facts.latest, revision), revision
+}
+
+// silentMembers describes the former members that keep a change from passing.
+type silentMembers struct {
+	count    int
+	names    []string // as far as they are known
+	fullSize int      // the size of the group at which they count as replaced
+}
+
+// silent returns the former members that keep a revision of one layer from passing.
+func (g *rolloutGroup) silent(layer int, revision uint64) (s silentMembers) {
+	s.fullSize = g.countSpans(func(span checkInSpan) bool { return span.spansWrite(revision) })
+	if revision <= g.unnamed.Revision {
+		s.count = g.unnamed.Size
+		s.fullSize += g.unnamed.Size + g.unnamed.Vacant
+	}
+	for _, m := range g.departed {
+		if m.isAwaited(layer, revision) {
+			s.count++
+			s.names = append(s.names, m.name)
+			sizeAtCheckIn := g.countSpans(func(span checkInSpan) bool { return span.spansCheckIn(m.last) })
+			s.fullSize = max(s.fullSize, sizeAtCheckIn)
+		}
+	}
+	if g.provenSize(revision) >= s.fullSize {
+		return silentMembers{}
+	}
+	return s
+}
+
+// countSpans counts the members and the named former members that match.
+func (g *rolloutGroup) countSpans(match func(checkInSpan) bool) int {
+	n := g.count(func(m *groupMember) bool { return match(m.checkInSpan) })
+	for _, m := range g.departed {
+		if match(m.checkInSpan) {
+			n++
+		}
+	}
+	return n
+}
+
+// provenSize counts the members that have run at the same time since a write. One that was killed
+// stays a member for instanceTimeout, and must not count beside its own replacement.
+func (g *rolloutGroup) provenSize(revision uint64) int {
+	oldest := checkInMark{number: g.checkIns}
+	isPresent := func(m *groupMember) bool { return m.exit == "" && m.isHeardSince(revision) }
+	for _, m := range g.members {
+		if isPresent(m) {
+			oldest.number = min(oldest.number, m.last.number)
+		}
+	}
+	return g.count(func(m *groupMember) bool { return isPresent(m) && m.spansCheckIn(oldest) })
+}
+
+// countAwaited returns the value of Awaited.
+func (g *rolloutGroup) countAwaited() headcount {
+	layer, revision := g.lastWrite()
+	silent := g.silent(layer, revision)
+	lacksTarget := func(m *groupMember) bool { return m.Running != nil && !m.taken().is(g.Target) }
+	isFinished := silent.count == 0 && g.find(lacksTarget) == nil
+	if isFinished || g.Phase == rolloutRejected { // or every restart would cause a write
+		return headcount{}
+	}
+	present := g.provenSize(slices.Max(g.Target))
+	vacant := max(silent.fullSize-present, 0)
+	missing := min(silent.count, vacant)
+	return headcount{Revision: revision, Size: present + missing, Vacant: vacant - missing}
 }

@@ -3,7 +3,8 @@
 //   - A bad value reaches one instance of a group, and turns take down at most a quarter.
 //   - While an instance that has rejected a target remains, no further healthy one gets it.
 //   - When -wait succeeds, no instance is still trying the change, and it counts only those that
-//     have passed.
+//     have passed. Each that has checked in since the write has it, even if it is cut off.
+//     checkSilent lists what the leader cannot know about those.
 //   - No change that has passed is undone, and orderly stops alone never undo a good one.
 //   - No rollback undoes a scheduled revert, or restores what another has removed, or what was
 //     replaced over an hour ago.
@@ -156,6 +157,7 @@ func (s *simulation) checkOutcome(g *simGroup, w simRevision) bool {
 		return true
 	}
 
+	s.checkSilent(g, w)
 	passed := 0
 	for _, in := range g.instances {
 		if in.hasPassed[value] {
@@ -183,6 +185,63 @@ func (s *simulation) checkOutcome(g *simGroup, w simRevision) bool {
 		s.violatef("-wait counts %d instances for %q, but %d have passed", counted, value, passed)
 	}
 	return true
+}
+
+// checkSilent checks that a -wait for a write has succeeded without overlooking an instance that is
+// cut off, and has never run the value. The leader cannot know:
+//
+//   - Whether an instance runs that has not checked in since the write.
+//   - Whether a new instance replaces a silent one, or runs beside it.
+//   - After an election, more than how many instances were awaited for the last write.
+func (s *simulation) checkSilent(g *simGroup, w simRevision) {
+	value := w.layer.Values[w.keys[0]]
+	for _, in := range g.live() {
+		_, hasRun := in.firstRan[value]
+		isAwaited := in.values != nil && in.lastHeard.revision >= w.number
+		if isAwaited && !hasRun && !g.seemsReplaced(in, w) && !s.mayBeMiscounted(in, w) {
+			s.violatef("-wait succeeds for %q, but %s has checked in since, and has not run it", value, in.name)
+		}
+	}
+}
+
+// seemsReplaced reports whether an instance has started since a silent one was last heard, and more
+// have started since a write than have reported their exit.
+func (g *simGroup) seemsReplaced(silent *simInstance, w simRevision) bool {
+	hasSuccessor := false
+	surplus := 0
+	for _, in := range g.instances {
+		if in == silent || in.lastHeard.revision < w.number {
+			continue
+		}
+		hasSuccessor = hasSuccessor || in.firstHeard.at >= silent.lastHeard.at
+		if in.firstHeard.revision >= w.number {
+			surplus++
+		}
+		if in.next.Exit != "" && !in.isStopUnknown {
+			surplus--
+		}
+	}
+	return hasSuccessor && surplus > 0
+}
+
+// mayBeMiscounted reports whether a new leader has a reason to overlook a silent instance: the store
+// did not have it in its count, or another instance has made up the number.
+func (s *simulation) mayBeMiscounted(silent *simInstance, w simRevision) bool {
+	i := slices.IndexFunc(s.elections, func(at time.Duration) bool { return at >= silent.lastHeard.at })
+	if i < 0 {
+		return false
+	}
+	g := silent.group
+	countedAt := w.at + checkInInterval + simTick
+	if i > 0 && s.elections[i-1] <= countedAt { // that election has delayed the rollout
+		countedAt = max(countedAt, s.elections[i-1]+2*instanceTimeout)
+	}
+	isAmongOtherWrites := s.hasWritesAfter(g, w.number) || s.history[w.number-2].at > 0
+	mayBeUncounted := s.elections[i] <= countedAt || isAmongOtherWrites || s.isFlaky || s.refusesUntil > 0
+	return mayBeUncounted || slices.ContainsFunc(g.instances, func(in *simInstance) bool {
+		hasReturned := in.cutOffUntil != 0 && in.cutOffUntil <= s.now
+		return hasReturned || in.firstHeard.revision >= w.number
+	})
 }
 
 // checkRollback checks the changes with which a group is about to roll back one layer of a record.

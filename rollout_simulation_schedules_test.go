@@ -1,5 +1,5 @@
-// The random schedules of TestRolloutSimulation, in five kinds: faults, churn, a fleet, outages and
-// writes with -now.
+// The random schedules of TestRolloutSimulation, in six kinds: faults, churn, silence, a fleet,
+// outages and writes with -now.
 
 package main
 
@@ -318,7 +318,9 @@ func simulateChurn(sim *simulation) {
 			return hasOutcome || slices.ContainsFunc(instances, isDraining)
 		}
 		s.advance(churnBound, isFinal)
-		s.want(isFinal(), "an outcome for -wait, while one "+strings.Join(chosen, ", one "))
+		// An exit around an election can go unheard, and constant restarts can hide the replacement.
+		hasUnheardExit := s.elections != nil && s.leader != nil && s.leader.silent(1, s.revision()).count > 0
+		s.want(isFinal() || hasUnheardExit, "an outcome for -wait, while one "+strings.Join(chosen, ", one "))
 	}
 }
 
@@ -362,6 +364,87 @@ func (s simScript) mayHoldUp(in *simInstance) bool {
 		return true
 	}
 	return in.isBroken && in.status.Tried != nil && s.leaderSince > 0 // only an earlier leader saw it pass
+}
+
+// Schedules for TestRolloutSimulation in which instances come, go and are cut off around one good
+// change.
+
+// simulateSilence checks that -wait overlooks no instance whenever it asks, that it fails only for a
+// reason, and that it succeeds for the next write.
+func simulateSilence(sim *simulation) {
+	rng := sim.rng
+	s := simScript{sim, sim.addGroup("web", "web", 4+rng.IntN(5), false, false)}
+	s.advance(simSetupTime, nil)
+	isShort := false // an instance has left for good, without a replacement
+	for range 1 + rng.IntN(3) {
+		s.after(0, 16, func() { isShort = s.removeOne() || isShort })
+	}
+	if rng.IntN(3) == 0 {
+		s.after(0, 10, func() { s.join(s.simGroup, nil) })
+	}
+	for range pickOne(rng, 0, 0, 1, 1, 2) {
+		s.after(0, pickOne(rng, 15.0, 60), func() { s.failLeader(s.seconds(1, 3)) })
+	}
+	s.advance(2*time.Second, nil)
+	pickOne(rng, s.set, s.set, s.setNow)("A", valueGood)
+	s.until("the write", func() bool { return s.lastWrite("web", "A").at > 0 })
+
+	w := s.lastWrite("web", "A")
+	succeeds := func() bool { return s.leader != nil && s.leader.outcome(1, w.number, 0) == changePassed }
+	s.advance(100*time.Second, func() bool {
+		if succeeds() {
+			s.checkSilent(s.simGroup, w)
+		}
+		return false
+	})
+	if s.errs != nil || s.leader.isHalted() { // an instance was lost in its turn
+		return
+	}
+	value := s.stored("A")
+	mayLackIt := func(in *simInstance) bool {
+		wasKilled := in.hasEnded && in.next.Exit == ""
+		isStopUnstored := in.hasEnded && s.wasHeardAroundElection(in)
+		isSilent := wasKilled || in.isStopUnknown || isStopUnstored || in.cutOffUntil > s.now
+		isKnownToHaveIt := in.hasPassed[value] && in.lastHeard.at > in.appAt+2*s.healthy && s.elections == nil
+		return isSilent && in.lastHeard.revision >= w.number && !isKnownToHaveIt
+	}
+	mayFail := isShort && slices.ContainsFunc(s.instances, mayLackIt)
+	s.want(succeeds() || mayFail, "-wait to succeed")
+
+	s.change(valueGood)
+	w = s.lastWrite("web", "A")
+	if rng.IntN(2) == 0 {
+		s.after(0, 10, func() { s.failLeader(time.Second) })
+	}
+	s.until("the next -wait to succeed", succeeds)
+}
+
+// wasHeardAroundElection reports whether the leader that last heard an instance failed before its next
+// decision, which a new leader delays.
+func (s *simulation) wasHeardAroundElection(in *simInstance) bool {
+	i := slices.IndexFunc(s.elections, func(at time.Duration) bool { return at >= in.lastHeard.at })
+	if i > 0 && s.elections[i] < s.elections[i-1]+2*instanceTimeout {
+		return true
+	}
+	return i >= 0 && s.elections[i] == in.lastHeard.at
+}
+
+// removeOne stops, kills or cuts off an instance. It reports whether the group stays smaller.
+func (s simScript) removeOne() (isPermanent bool) {
+	connected := slices.DeleteFunc(s.live(), func(in *simInstance) bool { return in.cutOffUntil != 0 })
+	in := pickOne(s.rng, connected...)
+	isPermanent = s.rng.IntN(2) == 0
+	if s.rng.IntN(2) == 0 {
+		s.end(in, pickOne(s.rng, "", exitStopped), !isPermanent)
+		return isPermanent
+	}
+	in.cutOffUntil = s.now + s.seconds(5, 40)
+	if isPermanent {
+		in.cutOffUntil += time.Hour
+	}
+	s.hasPartition = true
+	s.notef("%s is cut off until %v", in.name, in.cutOffUntil)
+	return isPermanent
 }
 
 // Schedules for TestRolloutSimulation that resemble a week of operations: two groups share their
@@ -814,6 +897,9 @@ func (s *simulation) checkDelivery(g *simGroup) {
 			continue
 		}
 		g.overrides[i].isAwaited = false
+		if d.Outcome == changePassed {
+			s.checkSilent(g, s.lastWrite(o.ns, o.key))
+		}
 		for _, in := range g.live() {
 			if d.Outcome == changePassed && in.values != nil && in.cutOffUntil == 0 && !in.hasStayedUp[o.value] {
 				s.violatef("%q is delivered, but %s has not stayed up with it", o.value, in.name)

@@ -49,6 +49,8 @@ function assess({ns, revision, before}, now) {
   const expected = outside(now.lockedOut, before.others).filter(report => !isRolling(report))
   const others = tally({...now, items: outside(vanished, now.others)}, expected, revision)
   const gone = [...others.gone, ...before.items.filter(item => vanished.some(isMemberOf(item)))]
+  const silent = sum(now.groups, group => group.silent ?? 0)
+  const silentNames = listNames(now.groups.flatMap(group => group.silentNames ?? []).map(name => ({name})))
 
   // An instance that has passed may have died since, or moved on to other values.
   const isUp = item => item.state !== 'failed'
@@ -62,7 +64,7 @@ function assess({ns, revision, before}, now) {
   }
   const formerSize = group => before.groups.find(({idPrefix}) => idPrefix === group.idPrefix)?.size ?? 0
   const updated = others.running.filter(isUpdated).length + sum(now.groups, passed)
-  const awaited = group => Math.max(group.size, formerSize(group)) - starting(group)
+  const awaited = group => Math.max(group.size + (group.silent ?? 0), formerSize(group)) - starting(group)
   const total = others.total + sum([...now.groups, ...vanished], awaited)
   const isUnaffected = item => isAwaited(item) && item.unaffectedSince < revision && revision <= item.seen
   const unaffected = Math.min(now.items.filter(isUnaffected).length, updated)
@@ -73,6 +75,7 @@ function assess({ns, revision, before}, now) {
     total > 0 && `${updated - unaffected} of ${count(total, 'instance')} updated`,
     unaffected > 0 && `${unaffected} unaffected, as when a later layer overrides the change`,
     failing > 0 && `${failing} failing`,
+    silent > 0 && `${silent} silent${silentNames && ': ' + silentNames}`,
     now.replacedIn && updated < total && `Revision ${now.replacedIn} has changed its settings again`,
     others.deferred.length > 0 && `Applies on next start: ${listNames(others.deferred)}`,
   ].filter(Boolean).join('. ')
