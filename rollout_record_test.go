@@ -85,6 +85,17 @@ var silenceTests = []decisionTest{
 		r.take("d")
 		r.leave("d", "")
 	}),
+	{"-wait waits for a member that fell silent as it returned to a change which it had yet to pass", "ab", func(r *rig) {
+		r.change()
+		r.play("b", func(m *rigMember, _ int64) {
+			m.Running = r.Target
+			m.Health = healthTrying
+			m.Tried = revisions{3}
+		})
+		r.leave("b", "")
+		r.finish()
+		r.wantSilent(2, "b")
+	}},
 	silenceTest("ends when the member returns", "", func(r *rig) {
 		r.leave("b", "")
 		r.finish()
@@ -98,7 +109,8 @@ var silenceTests = []decisionTest{
 	{"-wait ignores a member that was killed just before the write", "abc", func(r *rig) {
 		r.leave("b", "")
 		r.change()
-		r.check(r.Awaited.Size == 2, "a new leader to ignore it too")
+		r.start("d")
+		r.check(r.Awaited.Size == 3, "a new leader to expect a, c and d")
 		r.finish()
 		r.wantSilent(2, "")
 	}},

@@ -210,10 +210,12 @@ func (g *simGroup) seemsReplaced(silent *simInstance, w simRevision) bool {
 	hasSuccessor := false
 	surplus := 0
 	for _, in := range g.instances {
-		if in == silent || in.lastHeard.revision < w.number {
+		if in.lastHeard.revision < w.number {
 			continue
 		}
-		hasSuccessor = hasSuccessor || in.firstHeard.at >= silent.lastHeard.at
+		if in != silent && in.firstHeard.at >= silent.lastHeard.at {
+			hasSuccessor = true
+		}
 		if in.firstHeard.revision >= w.number {
 			surplus++
 		}
