@@ -151,7 +151,6 @@ func TestConsul(t *testing.T) {
 			{"PUT kv/", "", 400, "namespace"},
 			{"DELETE kv/", "", 400, "namespace"},
 			{"POST kv/NS/a", "", 405, "POST"},
-			{"GET kv/NS/a//b", "", 404, ""},
 			{"GET kv/NS/../a", "", 404, ""},
 			{"GET kv/..", "", 404, ""},
 			{"GET kv//NS/a", "", 200, "NS/a=1"},
@@ -159,6 +158,15 @@ func TestConsul(t *testing.T) {
 			{"PUT kv/NS/a?dry-run&seal&revert=x", "1", 200, "true\n"}, // native parameters have no effect
 			{"GET kvx/a", "", 404, "KV"}, {"PUT session/create", "", 404, "session"}, {"PUT txn", "[]", 404, "txn"},
 			{"GET catalog/services", "", 404, "catalog"}, {"GET agent/members", "", 404, "agent"},
+			// Only reads collapse repeated slashes, so an empty variable cannot widen a delete.
+			{"DELETE kv/NS//a", "", 400, "segment"},
+			{"DELETE kv/NS//?recurse", "", 200, "true\n"},
+			{"DELETE kv/NS/a//?recurse", "", 200, "true\n"},
+			{"GET kv/NS/a//b", "", 200, "NS/a/b="},
+			{"GET kv///NS///a/%2Fc//d?raw", "", 200, "4"},
+			{"GET kv/NS//a//?recurse", "", 200, "NS/a/b= NS/a/c/d=4"},
+			{"GET kv/NS/a//?keys&separator=/", "", 200, `["NS/a/b","NS/a/c/"]`},
+			{"GET kv/NS/a//", "", 404, ""},
 			// Recursive deletes.
 			{"DELETE kv/NS?recurse", "", 400, "/"},
 			{"DELETE kv/NS/a?recurse", "", 200, "true\n"},
@@ -346,6 +354,7 @@ func TestConsulAccess(t *testing.T) {
 		{"GET kv/NS/k", "--++++", "--++--"},
 		{"GET kv/NS/k?raw", "--++++", "--++--"},
 		{"HEAD kv/NS/k", "--++++", "--++--"},
+		{"GET kv///NS//k", "--++++", "--++--"}, {"GET kv///NS//?recurse", "--++++", "--++--"},
 		{"GET kv/NS/?recurse", "--++++", "--++--"}, {"GET kv/NS/?keys", "--++++", "--++--"},
 		{"GET kv/NS/k?index=1&wait=1ms", "--++++", "--++--"},
 		{"PUT kv/NS/WHO", "---+-+", "---+--"},
