@@ -421,11 +421,24 @@ type dotenvParser struct {
 // another setting.
 const phpdotenv = "phpdotenv"
 
+// dotenvExpand reads the .env files of Next.js and Vite. It expands the values that dotenv has parsed,
+// so quotes do not stop it.
+const dotenvExpand = "dotenv-expand"
+
 var dotenvParsers = []dotenvParser{
 	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
 	{"dotenv", func(value, quoted string) bool {
 		hasMisreadEscape := quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
 		return hasMisreadEscape || strings.Contains(value, "\r")
+	}},
+	{dotenvExpand, func(value, quoted string) bool {
+		if strings.Contains(value, "\r") || strings.Contains(value, "$(") { // it runs even an escaped command
+			return true
+		}
+		if quoted[0] == '"' { // each $ is escaped, and that is the one escape that it removes
+			return strings.ContainsAny(value, "\"\\`")
+		}
+		return dotenvExpandPattern.MatchString(value)
 	}},
 	{"godotenv", func(value, quoted string) bool {
 		endsWithEscape := quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
@@ -443,6 +456,10 @@ var dotenvParsers = []dotenvParser{
 	}},
 	{"viper", misreadByViper},
 }
+
+// dotenvExpandPattern matches what some version of dotenv-expand replaces: a variable, which in
+// Next.js may start with a digit, or an escaped $.
+var dotenvExpandPattern = regexp.MustCompile(`\$\{?\w|\$\{[^{}]+\}|\\\$`)
 
 // braceVariablePattern matches what python-dotenv expands, even inside single quotes.
 var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
@@ -498,7 +515,8 @@ var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]`)
 func checkLimitedValues(variables map[string]string, isLimited func(name string) bool) error {
 	isMisread := func(value string) bool {
 		return value != "" && slices.ContainsFunc(dotenvParsers, func(p dotenvParser) bool {
-			return p.name != phpdotenv && p.misreads(value, envQuote(value))
+			// For dotenv-expand, referencePattern tells a variable from a price such as $5.
+			return p.name != phpdotenv && p.name != dotenvExpand && p.misreads(value, envQuote(value))
 		})
 	}
 	// A library that misses the end of one value takes the quoted text of a later one for settings.

@@ -533,7 +533,7 @@ func TestDotenvWarnings(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
 	rng, dir := seededRand(t), t.TempDir()
-	pieces := []string{"a", "b c", " ", "'", `"`, `\`, "$", "${A}", "$A", "{", "}", "`", "#", "\n", "\r", "=", `\n`, "é", "\t", `C:\d`, "://"}
+	pieces := []string{"a", "b c", " ", "'", `"`, `\`, "$", "${X}", "$X", "{", "}", "`", "#", "\n", "\r", "=", `\n`, "é", "\t", `C:\d`, "://", "5"}
 	values := make([]string, 4000)
 	for i := range values {
 		for range rng.IntN(8) {
@@ -547,19 +547,30 @@ func TestDotenvWarnings(t *testing.T) {
 	}
 
 	for _, parser := range dotenvParsers {
-		parsed := parseWithLibrary(t, parser.name, dir, len(values))
-		if parsed == nil {
-			t.Errorf("cannot run %s", parser.name)
-			continue
+		warns := func(value string) bool { return value != "" && parser.misreads(value, envQuote(value)) }
+		libraries := []string{parser.name}
+		if parser.name == dotenvExpand {
+			libraries = append(libraries, "@next/env")
+		}
+		isMisread := map[string]bool{}
+		for _, library := range libraries {
+			parsed := parseWithLibrary(t, library, dir, len(values))
+			if parsed == nil {
+				t.Errorf("cannot run %s", library)
+			}
+			for i, got := range parsed {
+				if got["A"] == values[i] && got["B"] == "it's the next one" && got["C"] == `"c"` {
+					continue
+				}
+				isMisread[values[i]] = true
+				if !warns(values[i]) {
+					t.Errorf("%s reads %q as %q, but get does not warn", library, values[i], got)
+				}
+			}
 		}
 		falsePositives := 0
-		for i, value := range values {
-			correct := parsed[i]["A"] == value && parsed[i]["B"] == "it's the next one" && parsed[i]["C"] == `"c"`
-			warned := value != "" && parser.misreads(value, envQuote(value))
-			if !correct && !warned {
-				t.Errorf("%s reads %q as %q, but get does not warn", parser.name, value, parsed[i])
-			}
-			if correct && warned {
+		for _, value := range values {
+			if warns(value) && !isMisread[value] {
 				falsePositives++
 			}
 		}
@@ -628,7 +639,7 @@ func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []ma
 	workDir, n := t.TempDir(), fmt.Sprint(files)
 	run := func(name string, args ...string) []byte {
 		cmd := exec.Command(name, args...)
-		cmd.Dir, cmd.Env = workDir, append(developerEnv, "A=", "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"), "GOWORK=off")
+		cmd.Dir, cmd.Env = workDir, append(developerEnv, "A=", "X=", "GOFLAGS=-mod=mod "+os.Getenv("GOFLAGS"), "GOWORK=off")
 		out, err := cmd.Output()
 		if err != nil {
 			t.Logf("%s %q: %v", name, args, err)
@@ -675,6 +686,24 @@ func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []ma
 		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "dotenv@18.0.10")
 		out = run("node", "-e", `const all = []
 			for (let i = 0; i < process.argv[2]; i++) all.push(require("dotenv").parse(require("fs").readFileSync(process.argv[1] + "/" + i)))
+			console.log(JSON.stringify(all))`, dir, n)
+	case "dotenv-expand": // the version in Vite; later ones would execute $(...) in a random value
+		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "dotenv@18.0.10", "dotenv-expand@13.0.0")
+		out = run("node", "-e", `const all = []
+			for (let i = 0; i < process.argv[2]; i++) {
+				const parsed = require("dotenv").parse(fs.readFileSync(process.argv[1] + "/" + i))
+				all.push(require("dotenv-expand").expand({parsed, processEnv: {}}).parsed)
+			}
+			console.log(JSON.stringify(all))`, dir, n)
+	case "@next/env": // has an older dotenv-expand
+		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "@next/env@16.5.3")
+		out = run("node", "-e", `const all = []
+			for (let i = 0; i < process.argv[2]; i++) {
+				const file = {path: ".env", contents: fs.readFileSync(process.argv[1] + "/" + i, "utf8"), env: {}}
+				process.env = {}
+				require("@next/env").processEnv([file], ".", {error() {}}, true)
+				all.push(file.env)
+			}
 			console.log(JSON.stringify(all))`, dir, n)
 	case "node": // the parser of --env-file
 		out = run("node", "-e", `const all = []
