@@ -507,8 +507,8 @@ func misreadByViper(value, quoted string) bool {
 }
 
 // referencePattern matches what dotenv-expand and similar libraries expand, even inside single
-// quotes.
-var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]`)
+// quotes. Next.js drops the $5 of $$5{NAME}, and then expands the rest.
+var referencePattern = regexp.MustCompile(`\$[{(A-Za-z_]|\$\$[0-9]`)
 
 // checkLimitedValues returns an error if a value from a layer under -allow could set or read
 // another variable when a library parses the .env file.
