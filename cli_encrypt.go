@@ -185,7 +185,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
 	asParsed := file.restoreAsWritten(selected)
-	replacements, plaintexts, err := classifySecrets(ns, file.values, file.existing, selected)
+	replacements, plaintexts, err := c.classifySecrets(ns, file.values, file.existing, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -322,7 +322,9 @@ func checkRecipientList(list string) error {
 
 // classifySecrets returns the existing ciphertexts of unchanged secrets, and the plaintexts that
 // must be encrypted.
-func classifySecrets(ns string, values, existing map[string]string, selected secretSelection) (unchanged, plaintexts map[string]string, err error) {
+func (c *cli) classifySecrets(ns string, values, existing map[string]string, selected secretSelection) (
+	unchanged, plaintexts map[string]string, err error,
+) {
 	for _, name := range selected.names {
 		if _, ok := values[name]; !ok {
 			return nil, nil, usageErrorf("the input has no setting %s to encrypt; use -secret alone to encrypt all settings",
@@ -342,7 +344,7 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 		case keepsCiphertext(ns, old, value):
 			unchanged[name] = old
 		case value == redactedValue:
-			return nil, nil, placeholderError{ns, name}
+			return nil, nil, placeholderError{ns, name, c.setSecretCommand(ns, name)}
 		case isEncrypted(old) || isSelected(name):
 			plaintexts[name] = value
 			if old != "" && !isEncrypted(old) {
@@ -354,11 +356,11 @@ func classifySecrets(ns string, values, existing map[string]string, selected sec
 }
 
 // A placeholderError means that a setting has the placeholder of a secret, but replaces none.
-type placeholderError struct{ ns, name string }
+type placeholderError struct{ ns, name, suggestion string }
 
 func (e placeholderError) Error() string {
-	return fmt.Sprintf(`%s is not an existing secret, so %s is not a valid value; run "confman set %s -secret %s", `+
-		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.ns, shellArgs(e.name))
+	return fmt.Sprintf(`%s is not an existing secret, so %s is not a valid value; run "%s", `+
+		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.suggestion)
 }
 
 // keepsCiphertext reports whether old is a secret that can stay as it is when value is written to
@@ -438,7 +440,8 @@ func (c *cli) encryptionAdvice(ns string, names []string, selected secretSelecti
 	if !selected.isUnavailable {
 		return fmt.Sprintf("use -secret=%s to encrypt them", shellQuote(strings.Join(names, ",")))
 	}
-	advice := fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s%s -secret %s"`, ns, c.proposeArg(), shellArgs(names[0]))
+	flags := c.keptFlags("propose", "wait", "type") // a secret must never revert to plaintext
+	advice := fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s%s -secret %s"`, ns, flags, shellArgs(names[0]))
 	if c.revert != nil {
 		advice += ", which makes it permanent"
 	}

@@ -165,15 +165,16 @@ func unknownCommand(name string) error {
 }
 
 // unknownAction returns the error for a first argument that is not among the actions of a command.
-// listAdvice tells how to list what the command manages.
-func unknownAction(command string, args, actions []string, listAdvice string) error {
+// listAdvice tells how to list what the command manages. flags is a result of keptFlags.
+func unknownAction(command string, args, actions []string, listAdvice, flags string) error {
 	typed := truncate(args[0], 100)
 	match := suggest(typed, actions, actionSynonyms)
 	switch {
 	case slices.Contains([]string{"list", "ls", "show", "get", "status"}, typed):
 		return fmt.Errorf("unknown action %q; %s", typed, listAdvice)
 	case len(args) > 1 && slices.Contains(actions, args[1]):
-		return fmt.Errorf(`unknown action %q; did you mean "confman %s %s %s"?`, typed, command, args[1], shellQuote(typed))
+		operands := shellArgs(slices.Concat([]string{typed}, args[2:])...)
+		return fmt.Errorf(`unknown action %q; did you mean "confman %s %s%s %s"?`, typed, command, args[1], flags, operands)
 	case match != "":
 		return fmt.Errorf(`unknown action %q; did you mean "confman %s %s"?`, typed, command, match)
 	}

@@ -839,7 +839,7 @@ func TestSuggestImport(t *testing.T) {
 		"A=1\ufeffB=2":                       "",
 		"":                                   "",
 	} {
-		got := suggestImport("web", []byte(input))
+		got := suggestImport("web", "", []byte(input))
 		isExpected := got == ""
 		if want != "" {
 			isExpected = strings.Contains(got, "-format "+string(want))

@@ -62,10 +62,11 @@ func redact(value string) string {
 }
 
 // restoreAsSecretAdvice explains how to give a secret the plaintext value that key had in the past.
-func restoreAsSecretAdvice(past reference, key, secret string) string {
-	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s -secret %s", `+
+// flags are further flags of "confman set", each with a space before it.
+func restoreAsSecretAdvice(past reference, key, secret, flags string) string {
+	return fmt.Sprintf(`to restore it as a secret, run "confman get %s %s | confman set %s%s -secret %s", `+
 		"and then rotate it, because every reader can see that value",
-		past, shellArgs(key), past.ns, shellArgs(secret))
+		past, shellArgs(key), past.ns, flags, shellArgs(secret))
 }
 
 // parseRecipients parses the value of AGE_RECIPIENTS. Errors never quote the input, which may be a

@@ -148,7 +148,7 @@ func (v *view) skipDeclassified(past reference, changes []change, extras *respon
 		variables.add(key)
 	}
 	extras.addNote(codePlaintextSkipped, skipped, fmt.Sprintf("%s: skipped, because a secret would revert to plaintext; %s",
-		truncate(describeSecretKeys(secrets), 500), restoreAsSecretAdvice(past, skipped[0], secrets[skipped[0]])))
+		truncate(describeSecretKeys(secrets), 500), restoreAsSecretAdvice(past, skipped[0], secrets[skipped[0]], "")))
 	return slices.DeleteFunc(slices.Clone(changes), func(ch change) bool {
 		if secrets[ch.Key] != "" {
 			return true
