@@ -374,7 +374,7 @@ for name in vault doppler infisical sops aws kubectl; do eval "$name() { stub $n
 // migrationCommands returns the commands listed in a section of docs/migration.md.
 func migrationCommands(t *testing.T, heading string) []string {
 	t.Helper()
-	_, section, _ := strings.Cut(text(t, "docs/migration.md"), "\n## "+heading+"\n")
+	_, section, _ := strings.Cut(text(t, "docs/migration.md"), "## "+heading+"\n")
 	_, list, _ := strings.Cut(section, "```console\n")
 	list, _, ok := strings.Cut(list, "\n```")
 	if !ok {
@@ -442,6 +442,9 @@ func TestMigrationGuide(t *testing.T) {
 	n.request(t, "PATCH", "/api/v1/config/moved-0", `{"WORKERS": 4}`)
 	run("echo 4711 | confman set moved-0 -type number -secret PIN")
 	for _, line := range migrationCommands(t, "Migrate away from Confman") {
+		if strings.Contains(line, "consul kv") { // see TestMigrationFromConsul
+			continue
+		}
 		line = strings.NewReplacer("get web", "get moved-0", "export web", "export moved-0").Replace(line)
 		run(line)
 		name := filepath.Join(s.dir, "got")
@@ -464,6 +467,230 @@ func TestMigrationGuide(t *testing.T) {
 		if left, _ := os.ReadDir(tmp); len(left) > 0 {
 			t.Errorf("%s: left temporary files: %v", line, left)
 		}
+	}
+}
+
+// A migration runs the lines of the migration guide between a node and a real Consul or Vault.
+type migration struct {
+	*shell
+	t    *testing.T
+	node *node
+	tool string
+}
+
+// startMigration starts a node on which the user can decrypt every secret, and a tool's server.
+func startMigration(t *testing.T, env []string, tool string, args ...string) migration {
+	t.Helper()
+	requireTool(t, "jq")
+	n := startCluster(t, 1, keepSecretsEncrypted(true)).leader()
+	m := migration{newShell(t, adminKey, n), t, n, tool}
+	m.env = append(m.env, env...)
+	m.env = append(m.env, "PATH="+m.binDir()+":"+os.Getenv("PATH"), "KEY="+adminKey)
+	m.sh("confman share -y -always '*' ana " + m.newAgeKey("age.key"))
+
+	server := exec.Command(requireTool(t, tool), args...)
+	server.Dir = m.dir
+	server.Env = m.env
+	server.Stderr = t.Output()
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		server.Process.Kill()
+		server.Wait()
+	})
+	eventually(t, waitTimeout, func() error {
+		_, err := m.try(tool + " kv put secret/ready a=1")
+		return err
+	})
+	return m
+}
+
+// line returns the guide's line for the tool under a heading.
+func (m migration) line(heading string) string {
+	m.t.Helper()
+	for _, line := range migrationCommands(m.t, heading) {
+		if strings.Contains(line, m.tool+" kv ") {
+			return strings.ReplaceAll(line, "http://127.0.0.1:5000", m.node.url)
+		}
+	}
+	m.t.Fatalf("docs/migration.md has no line for %s under %q", m.tool, heading)
+	return ""
+}
+
+// try runs a script that can use the guide's function leftovers, and returns its standard output.
+func (m migration) try(script string) (string, error) {
+	var stderr bytes.Buffer
+	cmd := exec.Command("bash", "-ec", migrationCommands(m.t, "Cut over")[0]+"\n"+script)
+	cmd.Dir = m.dir
+	cmd.Env = m.env // the developer's variables could select their own Consul or Vault
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", script, err, &stderr)
+	}
+	return strings.TrimSuffix(string(out), "\n"), err
+}
+
+// sh runs a script that must succeed.
+func (m migration) sh(script string) string {
+	m.t.Helper()
+	out, err := m.try(script)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return out
+}
+
+func (m migration) wantOutput(script, want string) {
+	m.t.Helper()
+	if got := m.sh(script); got != want {
+		m.t.Errorf("%s: got %q, want %q", script, got, want)
+	}
+}
+
+// wantHarmless checks that lines print and change nothing if their first command fails or finds
+// nothing.
+func (m migration) wantHarmless(printSource string, lines ...string) {
+	m.t.Helper()
+	printState := printSource + "; confman ls -json"
+	before := m.sh(printState)
+	for _, line := range lines {
+		_, rest, _ := strings.Cut(line, " | ")
+		for _, first := range []string{"false", "echo '[]'", "echo '{}'"} {
+			if out, _ := m.try(first + " | " + rest); out != "" {
+				m.t.Errorf("%s | %s: got the output %q", first, rest, out)
+			}
+		}
+	}
+	m.wantOutput(printState, before)
+}
+
+// wantSeparate checks that an API key for one namespace cannot read another.
+func (m migration) wantSeparate(own, other string) {
+	m.t.Helper()
+	key := m.sh("confman key add " + own + " -namespaces " + own)
+	for ns, want := range map[string]int{own: http.StatusOK, other: http.StatusForbidden} {
+		if got := consulRequest(m.t, m.node, "GET", "kv/"+ns+"/PASSWORD", key, ""); got.status != want {
+			m.t.Errorf("the API key of %s reads %s: got %v, want %d", own, ns, got, want)
+		}
+	}
+}
+
+func (m migration) wantSecret(ns, key, want string) {
+	m.t.Helper()
+	m.wantOutput("confman get "+ns+" "+key, want)
+	if !isEncrypted(m.node.get(m.t, ns, key).Value) {
+		m.t.Errorf("%s in %s is plaintext", key, ns)
+	}
+}
+
+// TestMigrationFromConsul moves two environments from a Consul that keeps changing, and one back.
+func TestMigrationFromConsul(t *testing.T) {
+	t.Parallel()
+	const password = "it's $HOME \"é\" \\n\nline 2"
+	port := freePort(t)
+	config := fmt.Sprintf(`disable_update_check = true
+		ports { http = %d, server = %d, serf_lan = %d, serf_wan = -1, dns = -1, grpc = -1 }`, port, freePort(t), freePort(t))
+	env := []string{fmt.Sprint("CONSUL_HTTP_ADDR=127.0.0.1:", port), "PASSWORD=" + password}
+	m := startMigration(t, env, "consul", "agent", "-dev", "-bind=127.0.0.1", "-client=127.0.0.1", "-hcl", config)
+	copyIn := m.line("Migrate from Consul")
+	compare := m.line("Cut over")
+	copyBack := m.line("Migrate away from Confman")
+
+	m.sh(`consul kv put service/api/prod/PASSWORD "$PASSWORD"
+		for key in prod/db/pool prod/LEVEL prod/REVOKED prod-eu/OTHER dev/PASSWORD; do consul kv put service/api/$key 1; done
+		for key in prod/ prod/db/ prod/EMPTY; do consul kv put service/api/$key ""; done`)
+	m.sh(copyIn + " -secret=PASSWORD")
+	m.sh(strings.ReplaceAll(copyIn, "prod", "dev"))
+	m.wantSecret("api-prod", "PASSWORD", password)
+	m.wantSeparate("api-dev", "api-prod")
+	m.wantOutput("confman get api-prod -json | jq -s 'map(.revision) | unique | length'", "1")
+	m.wantOutput(copyIn, "nothing to change")
+	m.wantOutput(strings.Replace(copyIn, "prod/ ", "prod ", 1), "nothing to change") // also exports prod-eu
+	m.wantOutput(compare, "")
+	m.wantOutput("consul kv get service/api/prod//LEVEL", "1")
+	m.wantOutput("consul kv get -token=$KEY -http-addr="+m.node.url+" api-prod//LEVEL", "1")
+
+	m.sh(`consul kv put service/api/prod/PASSWORD rotated
+		consul kv delete service/api/prod/REVOKED
+		confman set api-prod LEVEL=2`)
+	m.sh(copyIn)
+	m.wantSecret("api-prod", "PASSWORD", "rotated")
+	m.wantOutput("confman get api-prod LEVEL", "1")
+	m.wantOutput(compare, "REVOKED")
+	m.sh("confman rm api-prod REVOKED")
+	m.wantOutput(compare, "")
+
+	m.sh(`printf %s "$PASSWORD" | confman set api-prod -secret PASSWORD
+		confman set api-prod -type number db/pool=20
+		confman rm api-prod LEVEL`)
+	for range 2 {
+		m.sh(copyBack)
+		m.wantOutput("consul kv get -recurse service/api/prod/ | sed s,^service/api/prod/,,",
+			":\nEMPTY:\nLEVEL:1\nPASSWORD:"+password+"\ndb/:\ndb/pool:20")
+	}
+	m.newAgeKey("stranger.key")
+	if _, err := m.try(copyBack); err == nil {
+		t.Error("the way back succeeded without the private key")
+	}
+	m.newAgeKey("age.key")
+	m.wantOutput("consul kv get service/api/prod/PASSWORD", password)
+
+	copyAll := m.line("Copy the whole store")
+	m.wantHarmless("consul kv export", copyIn, compare, copyBack, copyAll)
+	m.sh("consul kv delete -recurse service/; consul kv put shop/PASSWORD old")
+	for range 2 {
+		m.sh(copyAll)
+		m.wantOutput("confman get shop", "PASSWORD=old")
+	}
+	m.sh("echo new | confman set shop -secret PASSWORD")
+	if _, err := m.try(copyAll); err == nil {
+		t.Error("the whole-store line did not stop at a secret")
+	}
+	m.wantSecret("shop", "PASSWORD", "new")
+}
+
+// TestMigrationFromVault is TestMigrationFromConsul for Vault.
+func TestMigrationFromVault(t *testing.T) {
+	t.Parallel()
+	port := freePort(t)
+	for freePort(t) != port+1 { // Vault also listens on the next port
+		port = freePort(t)
+	}
+	address := fmt.Sprint("127.0.0.1:", port)
+	env := []string{"VAULT_ADDR=http://" + address, "VAULT_TOKEN=root"}
+	m := startMigration(t, env, "vault", "server", "-dev", "-dev-root-token-id=root", "-dev-listen-address="+address, "-log-level=error")
+	copyIn := m.line("Migrate to Confman")
+	compare := m.line("Cut over")
+	copyBack := m.line("Migrate away from Confman")
+	const printSource = "vault kv get -mount=secret -format=json -field=data web | jq -cS ."
+
+	m.sh(`echo '{"CREDS":{"id":7},"NULL":null,"PASSWORD":"pa$word\n9","POOL":20,"REVOKED":"x"}' | vault kv put -mount=secret web -
+		vault kv put -mount=secret web-dev PASSWORD=dev`)
+	m.sh(copyIn)
+	m.sh(strings.ReplaceAll(copyIn, "web", "web-dev"))
+	m.wantSecret("web", "PASSWORD", "pa$word\n9")
+	m.wantSeparate("web-dev", "web")
+	m.wantOutput(copyIn, "nothing to change")
+	m.wantOutput(compare, "")
+
+	m.sh(`echo '{"CREDS":{"id":7},"NULL":null,"PASSWORD":"rotated","POOL":20}' | vault kv put -mount=secret web -
+		confman set web POOL=50 NULL=1`)
+	m.sh(copyIn)
+	m.wantSecret("web", "PASSWORD", "rotated")
+	m.wantOutput(compare, "REVOKED")
+	m.sh("confman rm web REVOKED")
+
+	m.sh("echo new | confman set web -secret PASSWORD")
+	for range 2 {
+		m.sh(copyBack)
+		m.wantOutput(printSource, `{"CREDS":{"id":7},"PASSWORD":"new","POOL":20}`)
+	}
+	m.wantHarmless(printSource, copyIn, compare, copyBack)
+	m.sh("confman rm web CREDS PASSWORD POOL")
+	if _, err := m.try(copyBack); err == nil {
+		t.Error("an empty namespace replaced the secret in Vault")
 	}
 }
 
