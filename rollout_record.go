@@ -103,9 +103,12 @@ type presenceRecord struct {
 
 // A headcount stands for instances whose names are unknown.
 type headcount struct {
-	Revision uint64 `json:"revision"`        // they count for the writes up to this one
-	Size     int    `json:"size"`            // those that may run without these writes
-	Vacant   int    `json:"vacant,omitzero"` // others that have left, and that new members replace first
+	Revision uint64 `json:"revision"` // they count for the writes up to this one
+	Size     int    `json:"size"`     // those that may run without these writes
+
+	// Vacant counts the others that have left, which new members replace first. It is negative if
+	// Size includes both an instance and its replacement.
+	Vacant int `json:"vacant,omitzero"`
 }
 
 // A rolloutPhase is how far a group has got with Target.
@@ -393,8 +396,8 @@ func (g *rolloutGroup) countAwaited() headcount {
 	if isFinished || g.Phase == rolloutRejected { // or every restart would cause a write
 		return headcount{}
 	}
-	present := g.provenSize(slices.Max(g.Target))
-	vacant := max(silent.fullSize-present, 0)
-	missing := min(silent.count, vacant)
-	return headcount{Revision: revision, Size: present + missing, Vacant: vacant - missing}
+	target := slices.Max(g.Target)
+	size := silent.count + g.count(func(m *groupMember) bool { return m.isHeardSince(target) })
+	fullSize := max(silent.fullSize, g.provenSize(target))
+	return headcount{Revision: revision, Size: size, Vacant: fullSize - size}
 }

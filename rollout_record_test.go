@@ -109,8 +109,8 @@ var silenceTests = []decisionTest{
 	{"-wait ignores a member that was killed just before the write", "abc", func(r *rig) {
 		r.leave("b", "")
 		r.change()
-		r.start("d")
-		r.check(r.Awaited.Size == 3, "a new leader to expect a, c and d")
+		r.start("de")
+		r.check(r.Awaited == headcount{Revision: 2, Size: 4}, "a new leader to expect all but b")
 		r.finish()
 		r.wantSilent(2, "")
 	}},
@@ -222,6 +222,12 @@ var silenceTests = []decisionTest{
 		r.leave("b", "")
 		r.changeLeader()
 		r.start("d")
+	}),
+	silenceTest("does not count it if it also started before the election", "?", func(r *rig) {
+		r.leave("b", "")
+		r.leave("c", exitStopped)
+		r.start("d")
+		r.changeLeader()
 	}),
 	silenceTest("ends when the member reaches the new leader", "", func(r *rig) {
 		r.leave("b", "")

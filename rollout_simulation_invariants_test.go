@@ -242,7 +242,7 @@ func (s *simulation) mayBeMiscounted(silent *simInstance, w simRevision) bool {
 	mayBeUncounted := s.elections[i] <= countedAt || isAmongOtherWrites || s.isFlaky || s.refusesUntil > 0
 	return mayBeUncounted || slices.ContainsFunc(g.instances, func(in *simInstance) bool {
 		hasReturned := in.cutOffUntil != 0 && in.cutOffUntil <= s.now
-		return hasReturned || in.firstHeard.revision >= w.number
+		return hasReturned || s.isJustBeforeElection(in.firstHeard.at)
 	})
 }
 

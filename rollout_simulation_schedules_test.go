@@ -403,7 +403,7 @@ func simulateSilence(sim *simulation) {
 	value := s.stored("A")
 	mayLackIt := func(in *simInstance) bool {
 		wasKilled := in.hasEnded && in.next.Exit == ""
-		isStopUnstored := in.hasEnded && s.wasHeardAroundElection(in)
+		isStopUnstored := in.hasEnded && s.isJustBeforeElection(in.lastHeard.at)
 		isSilent := wasKilled || in.isStopUnknown || isStopUnstored || in.cutOffUntil > s.now
 		isKnownToHaveIt := in.hasPassed[value] && in.lastHeard.at > in.appAt+2*s.healthy && s.elections == nil
 		return isSilent && in.lastHeard.revision >= w.number && !isKnownToHaveIt
@@ -419,14 +419,14 @@ func simulateSilence(sim *simulation) {
 	s.until("the next -wait to succeed", succeeds)
 }
 
-// wasHeardAroundElection reports whether the leader that last heard an instance failed before its next
+// isJustBeforeElection reports whether the leader of a given time failed before its next
 // decision, which a new leader delays.
-func (s *simulation) wasHeardAroundElection(in *simInstance) bool {
-	i := slices.IndexFunc(s.elections, func(at time.Duration) bool { return at >= in.lastHeard.at })
+func (s *simulation) isJustBeforeElection(t time.Duration) bool {
+	i := slices.IndexFunc(s.elections, func(at time.Duration) bool { return at >= t })
 	if i > 0 && s.elections[i] < s.elections[i-1]+2*instanceTimeout {
 		return true
 	}
-	return i >= 0 && s.elections[i] == in.lastHeard.at
+	return i >= 0 && s.elections[i] == t
 }
 
 // removeOne stops, kills or cuts off an instance. It reports whether the group stays smaller.
