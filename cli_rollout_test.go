@@ -7,10 +7,13 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -126,6 +129,51 @@ func TestRolloutFailure(t *testing.T) {
 		if isAttributed := attribution([]releaseProgress{r}) != ""; isAttributed != (r.failed != nil) {
 			t.Errorf("%+v: got the attribution %q", test, attribution([]releaseProgress{r}))
 		}
+	}
+}
+
+// TestWaitKeepsPassedChange checks that -rollback keeps a change for which only a silent instance was
+// awaited, if the leader is new or down at the deadline. A failure still counts.
+func TestWaitKeepsPassedChange(t *testing.T) {
+	t.Parallel()
+	group := func(outcome changeOutcome, good uint64) *rolloutList {
+		layers := []layerVerdict{{Namespace: "web", Good: good}}
+		return &rolloutList{Known: true, Items: []rolloutVerdict{{Size: 1, Silent: 1, Outcome: outcome, Layers: layers}}}
+	}
+	for name, test := range map[string]struct {
+		first, later *rolloutList
+		rollsBack    bool
+	}{
+		"new leader": {group(changeInconclusive, 2), group(changePending, 2), false},
+		"no leader":  {group(changeInconclusive, 2), nil, false},
+		"failure":    {group(changeInconclusive, 2), group(changeFailed, 2), true},
+		"not passed": {group(changeInconclusive, 1), group(changePending, 1), true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			next := test.first
+			serve := func(r *http.Request) (*http.Response, error) {
+				w := httptest.NewRecorder()
+				w.Header().Set("Confman-Node", "node1")
+				switch {
+				case next == nil:
+					w.WriteHeader(http.StatusServiceUnavailable)
+				case r.URL.Path == rolloutsPath:
+					json.NewEncoder(w).Encode(next)
+					next = test.later
+				default:
+					fmt.Fprint(w, `{"items":[]}`)
+				}
+				resp := w.Result()
+				resp.Request = r
+				return resp, nil
+			}
+			c := &cli{wait: 5 * time.Second, rollback: true}
+			c.apiClient = apiClient{urls: []string{"http://a"}, http: &http.Client{Transport: roundTripFunc(serve)}}
+			rollouts, err := c.waitForRollouts(t.Context(), []release{{ns: "web", revision: 2}})
+			if err != nil || rollouts[0].failure() == "" || c.mustRollBack(rollouts) != test.rollsBack {
+				t.Errorf("%s: got %+v (%v), want a failure, and a rollback: %t", name, rollouts, err, test.rollsBack)
+			}
+		})
 	}
 }
 
