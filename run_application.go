@@ -42,7 +42,7 @@ type application struct {
 	phase          phase
 	forwarded      []syscall.Signal // since the child received its settings, except terminalSignals
 	forwardedAt    time.Time        // the last of those
-	isDraining     bool             // a restart has sent stopSignal, and no request to stop has followed
+	isDraining     bool             // the server has had stopSignal for a restart, and no request to stop has followed
 	stopRequest    syscall.Signal   // the last signal that has asked the supervisor to exit
 	stopRequestAt  time.Time        // when that arrived
 	stoppedWith    syscall.Signal   // what the supervisor was stopped with, if the child got stopSignal
@@ -103,7 +103,7 @@ func (a *application) reload(sig syscall.Signal) {
 func (a *application) beginRestart(p phase) {
 	a.systemd.beginRestart()
 	a.phase, a.killTimer = p, time.After(a.killTimeout)
-	a.isDraining = true
+	a.isDraining = !slices.Contains(shellIgnoredSignals, a.stopSignal)
 	a.child.signal(a.stopSignal)
 }
 

@@ -128,6 +128,7 @@ func TestStopDuringRestart(t *testing.T) {
 		"terminal":    {"TERM", syscall.SIGTERM, true},
 		"replaced":    {"INT", syscall.SIGTERM, false},
 		"stop-signal": {"INT", syscall.SIGINT, false},
+		"usr1":        {"USR1", syscall.SIGTERM, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -165,6 +166,76 @@ func TestStopDuringRestart(t *testing.T) {
 			svc.checkNotesWithoutSync(t, "1", "asked", "asked")
 		})
 	}
+}
+
+// TestStopAfterScriptMissedRestart checks that SIGTERM stops a server whose start script was still
+// running when the stop signal of a restart arrived.
+func TestStopAfterScriptMissedRestart(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for _, name := range []string{"QUIT", "WINCH"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "missed-restart-" + strings.ToLower(name)
+			n.put(t, ns, "LEVEL", "1")
+			script := `trap 'missed=1' ` + name + `; echo script >>notes
+				until [ "$missed" ]; do sleep 0.02; done; exec sh -c "$0"`
+			server := `trap 'echo drained >>notes; exit 0' ` + name + `
+				echo server >>notes; while :; do sleep 0.02; done`
+			args := []string{"-stop-signal", name, "-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", script, server}
+			svc := newShell(t, adminKey, n).startDetached(args...)
+			svc.waitForNote("script")
+			n.put(t, ns, "LEVEL", "2")
+			svc.waitForNote("server")
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			svc.waitForNote("drained")
+			svc.waitForExit(0)
+			svc.checkNotes("script", "server", "drained")
+		})
+	}
+}
+
+var jobControlSignals = map[string]syscall.Signal{
+	"TSTP": syscall.SIGTSTP, "TTIN": syscall.SIGTTIN, "TTOU": syscall.SIGTTOU,
+}
+
+// jobControlScript notes each of jobControlSignals by name.
+const jobControlScript = `for s in TSTP TTIN TTOU; do trap "echo $s >>notes" $s; done
+	trap 'echo usr2 >>notes' USR2; ` + noteScript
+
+// TestJobControlWithoutTerminal checks that the child gets the signals of job control, and that the
+// supervisor keeps applying changes.
+func TestJobControlWithoutTerminal(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "job-control-detached"
+	n.put(t, ns, "LEVEL", "1")
+	svc := newShell(t, adminKey, n).startDetached("-healthy", "0s", "-kill", "1h", ns, "--", "sh", "-c", jobControlScript)
+	svc.waitForNote("1")
+	for name, sig := range jobControlSignals {
+		svc.cmd.Process.Signal(sig)
+		svc.waitForNote(name)
+	}
+	n.put(t, ns, "LEVEL", "2")
+	svc.waitForNote("2")
+	svc.stop(7)
+}
+
+// TestJobControlOnTerminal checks that the supervisor leaves those signals to the terminal. They do
+// not suspend it here, because no shell controls its process group.
+func TestJobControlOnTerminal(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "job-control-terminal"
+	n.put(t, ns, "LEVEL", "1")
+	svc, keyboard := newShell(t, adminKey, n).startOnTerminal("-healthy", "0s", ns, "--", "sh", "-c", jobControlScript)
+	svc.waitForNote("1")
+	keyboard.WriteString("\x1a") // Ctrl-Z
+	svc.waitForNote("TSTP")
+	for _, sig := range jobControlSignals {
+		svc.cmd.Process.Signal(sig)
+	}
+	svc.syncSignals()
+	svc.checkNotesWithoutSync(t, "1", "TSTP")
+	svc.stop(7)
 }
 
 // TestProcessGroups checks that, without a terminal, signals to the process group of the child or of

@@ -737,12 +737,6 @@ func TestRunForwardsSignals(t *testing.T) {
 		svc.cmd.Process.Signal(number)
 		svc.waitForNote(name)
 	}
-	svc.cmd.Process.Signal(syscall.SIGTTIN) // a job-control signal, which must not be forwarded
-	svc.cmd.Process.Signal(syscall.SIGCONT)
-	svc.waitForNote("CONT")
-	if slices.Contains(svc.readNotes(), "TTIN") {
-		t.Error("SIGTTIN was forwarded")
-	}
 	svc.cmd.Process.Signal(syscall.SIGTERM)
 	svc.killChild()
 	svc.waitForExit(-1) // killed by the child's signal

@@ -34,9 +34,11 @@ var stopSignalNames = map[string]syscall.Signal{
 var forwardedSignals = func() (all []os.Signal) {
 	excluded := []syscall.Signal{
 		syscall.SIGKILL, syscall.SIGSTOP, // cannot be caught
-		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, // stop the supervisor itself
 		syscall.SIGCHLD, syscall.SIGPIPE, // concern the supervisor's own children and output
 		syscall.SIGURG, // used by the Go runtime for preemption
+	}
+	if hasTerminal() { // job control must stop the supervisor itself
+		excluded = append(excluded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 	}
 	for sig := syscall.Signal(1); sig <= lastSignal; sig++ {
 		if !slices.Contains(excluded, sig) {
@@ -49,6 +51,10 @@ var forwardedSignals = func() (all []os.Signal) {
 // terminalSignals are side effects of resizing a window or resuming a job. A child that fails after
 // receiving one is still rolled back.
 var terminalSignals = []syscall.Signal{syscall.SIGWINCH, syscall.SIGCONT}
+
+// shellIgnoredSignals are the stop signals that a start script may ignore before it starts the
+// server, so sending one does not prove that the server is draining.
+var shellIgnoredSignals = []syscall.Signal{syscall.SIGQUIT, syscall.SIGWINCH}
 
 // ignoredSignals returns the signals that were ignored when this process started, so that the child
 // can inherit that. The Go runtime preserves only SIGHUP and SIGINT; the others are inferred.

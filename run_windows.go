@@ -20,10 +20,11 @@ import (
 const envCaseSensitive = false
 
 var (
-	forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
-	reloadSignals    map[string]syscall.Signal // Windows has none
-	stopSignalNames  map[string]syscall.Signal // likewise
-	terminalSignals  []syscall.Signal
+	forwardedSignals    = []os.Signal{os.Interrupt, syscall.SIGTERM}
+	reloadSignals       map[string]syscall.Signal // Windows has none
+	stopSignalNames     map[string]syscall.Signal // likewise
+	terminalSignals     []syscall.Signal
+	shellIgnoredSignals []syscall.Signal
 )
 
 func ignoredSignals() []os.Signal { return nil }
