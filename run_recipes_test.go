@@ -473,14 +473,16 @@ func TestRecipeCancelledWorkflow(t *testing.T) {
 
 // The part of TestRecipes that rotates a password in PostgreSQL.
 
-// startPostgres starts a server for the host's psql. The superuser, postgres, has the password "super".
-func (h *recipeHost) startPostgres() {
+type sqlUser struct{ name, password string }
+
+// startPostgres starts a server for the host's psql.
+func (h *recipeHost) startPostgres(superuser sqlUser) {
 	dir, err := os.MkdirTemp("", "postgres") // another user cannot enter the test's directory
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	h.t.Cleanup(func() { os.RemoveAll(dir) })
-	writeFile(h.t, filepath.Join(dir, "password"), "super")
+	writeFile(h.t, filepath.Join(dir, "password"), superuser.password)
 	asOwner := "env -C " + dir + " "
 	if os.Getuid() == 0 { // PostgreSQL refuses to run as root
 		runOrFail(h.t, "chown", "-R", "nobody", dir)
@@ -488,82 +490,170 @@ func (h *recipeHost) startPostgres() {
 	}
 	host, port, _ := strings.Cut(h.addr, ":")
 	h.env = append(h.env, "PGHOST="+host, "PGPORT="+port, "PGDATABASE=postgres", "LC_ALL=C")
-	h.mustRunScript(asOwner + requireTool(h.t, "initdb") + " --no-sync -U postgres -A scram-sha-256 --pwfile password data")
+	h.mustRunScript(asOwner + requireTool(h.t, "initdb") + " --no-sync -U " + superuser.name + " -A scram-sha-256 --pwfile password data")
 	h.start(asOwner + requireTool(h.t, "postgres") + " -D data -F -k ''")
-	eventually(h.t, waitTimeout, h.trySQL("postgres", "super", "SELECT 1"))
+	h.waitForSQL(superuser, "SELECT 1", "1\n")
 }
 
 // psql returns a command line that runs the statements in its standard input.
-func psql(user, password string) string {
-	return fmt.Sprintf("env PGUSER=%s PGPASSWORD=%s psql -XAtq -v ON_ERROR_STOP=1", user, password)
+func psql(user sqlUser) string {
+	return fmt.Sprintf("env PGUSER=%s PGPASSWORD=%s psql -XAtq -v ON_ERROR_STOP=1", user.name, user.password)
 }
 
-// trySQL returns a function that runs statements in a new session.
-func (h *recipeHost) trySQL(user, password, statements string) func() error {
-	return func() error {
-		cmd := h.script(psql(user, password))
-		cmd.Stdin = strings.NewReader(statements)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s as %s: %v: %s", statements, user, err, out)
-		}
-		return nil
+// trySQL runs statements in a new session, and returns their output.
+func (h *recipeHost) trySQL(user sqlUser, statements string) (string, error) {
+	cmd := h.script(psql(user))
+	cmd.Stdin = strings.NewReader(statements)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%s as %s: %v: %s", statements, user.name, err, out)
 	}
+	return string(out), nil
 }
 
-// testRotationRecipe follows the guide with a service that has run as shop_a. Its migrations must keep
-// working as shop_b, and shop_a must lose all access.
-func testRotationRecipe(t *testing.T) {
-	const page = "docs/secrets.md"
-	n := startCluster(t, 1).nodes[0]
-	h := newRecipeHost(t, adminKey, n)
-	h.startPostgres()
-	asSuperuser := func(statements string) {
-		t.Helper()
-		if err := h.trySQL("postgres", "super", statements)(); err != nil {
-			t.Fatal(err)
-		}
+func (h *recipeHost) mustRunSQL(user sqlUser, statements string) string {
+	h.t.Helper()
+	out, err := h.trySQL(user, statements)
+	if err != nil {
+		h.t.Fatal(err)
 	}
-	asSuperuser("CREATE ROLE shop_a LOGIN PASSWORD 'first'; CREATE DATABASE shop OWNER shop_a;")
-	h.env = append(h.env, "PGDATABASE=shop", "CONFMAN_AGE_KEY_FILE="+filepath.Join(h.dir, "prod.age"))
-	h.mustRunScript(`confman share -always '*-production' prod-hosts $(confman -keygen age) -y
-		echo first | confman set shop-production DB_USER=shop_a -secret DB_PASSWORD`)
-	h.install("query", `echo "$1" | `+psql("$DB_USER", "$DB_PASSWORD"))
-	migrate := func(statements string) string {
-		t.Helper()
-		return h.mustRunScript("confman run -once shop-production -- query " + shellQuote(statements))
-	}
+	return out
+}
 
-	migrate("CREATE TABLE orders (id serial)")
-	asSuperuser(manualCommand(t, page, "(?s)^```sql\n(CREATE .*?)^```"))
-	migrate("CREATE TABLE refunds (id serial)")
-	migrate("SET ROLE NONE; CREATE TABLE carts (id serial)") // as in a session that was already open
-	for range 2 {
-		h.start(`confman run -rolling -healthy 2s -probe 'query "TABLE orders"' shop-production -- sleep 3600`)
-	}
-	h.waitForPrograms("shop-production", `(?s)running.*running`)
-	forgotten := h.start(psql("shop_a", "first") + ` -c '\warn connected' -c 'SELECT pg_sleep(3600)'`)
-	forgotten.waitForStderr("connected")
-
-	asSuperuser(strings.Replace(manualCommand(t, page, "(?s)^```sql\n(ALTER ROLE shop_b .*?)^```"), "...", "second", 1))
-	h.writeText("password", "second\n")
-	h.mustRunScript(manualCommand(t, page, `^(confman set .*DB_USER=shop_b .*)`))
-	asSuperuser(manualCommand(t, page, "(?s)^```sql\n(ALTER ROLE shop_a .*?)^```"))
-
-	got := migrate(`ALTER TABLE orders ADD total int; ALTER TABLE refunds ADD total int; ALTER TABLE carts ADD total int;
-		INSERT INTO refunds (total) VALUES (5); CREATE TABLE notes (); SELECT session_user, total FROM refunds`)
-	if got != "shop_b|5\n" {
-		t.Errorf("got %q, want the new user and its row", got)
-	}
-	if owners := migrate("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'public'"); owners != "shop\n" {
-		t.Errorf("the tables belong to %q, want one role", owners)
-	}
-	if h.trySQL("shop_a", "first", "SELECT 1")() == nil {
-		t.Error("shop_a can still log in")
-	}
-	eventually(t, waitTimeout, func() error {
-		if count := migrate("SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop_a'"); count != "0\n" {
-			return fmt.Errorf("shop_a still has %s sessions", strings.TrimSpace(count))
+func (h *recipeHost) waitForSQL(user sqlUser, query, want string) {
+	h.t.Helper()
+	eventually(h.t, waitTimeout, func() error {
+		if got, err := h.trySQL(user, query); got != want || err != nil {
+			return fmt.Errorf("%s returns %q (%v), want %q", query, got, err, want)
 		}
 		return nil
 	})
+}
+
+// A shopDatabase is a way in which shop_a has come by its table of orders.
+type shopDatabase struct {
+	name       string
+	superuser  string // the first, which runs setup
+	setup      string
+	hasService bool // rollouts take seconds, and are the same for every database
+}
+
+// testRotationRecipe follows the guide from shop_a to shop_b and back.
+func testRotationRecipe(t *testing.T) {
+	const user = "CREATE ROLE shop_a LOGIN PASSWORD 'first';"
+	const orders = "CREATE TABLE orders (total int);"
+	for _, db := range []shopDatabase{
+		{"owner", "postgres", user + "ALTER DATABASE shop OWNER TO shop_a; SET ROLE shop_a;" + orders, true},
+		{"first superuser", "shop_a", orders, false},
+		{"granted table", "postgres", user + orders + "GRANT ALL ON orders TO shop_a; GRANT ALL ON SCHEMA public TO shop_a;", false},
+		{"own schema", "postgres", user + "CREATE SCHEMA AUTHORIZATION shop_a; SET ROLE shop_a;" + orders, false},
+	} {
+		t.Run(db.name, db.test)
+	}
+}
+
+func (db shopDatabase) test(t *testing.T) {
+	r := &passwordRotation{
+		recipeHost: newRecipeHost(t, adminKey, startCluster(t, 1).nodes[0]),
+		admin:      sqlUser{db.superuser, "first"},
+		inUse:      sqlUser{"shop_a", "first"},
+	}
+	r.startPostgres(r.admin)
+	r.mustRunSQL(r.admin, "CREATE DATABASE shop")
+	r.env = append(r.env, "PGDATABASE=shop")
+	r.mustRunSQL(r.admin, db.setup)
+	r.mustRunSQL(r.inUse, "CREATE TABLE carts (id serial)")
+	const serverProcess = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'logical replication launcher'"
+	pid := r.mustRunSQL(r.admin, serverProcess) // it runs as the first superuser
+
+	if r.admin == r.inUse {
+		create := guideSQL(t, `CREATE ROLE \w+ SUPERUSER`)
+		r.follow(strings.Replace(create, "...", "super", 1))
+		r.admin = sqlUser{strings.Fields(create)[2], "super"}
+	}
+	r.follow(guideSQL(t, "CREATE ROLE shop"))
+
+	// Neither query may select the session of a reader who is still logged in as shop_a.
+	r.waitForSQL(r.inUse, guideSQL(t, "SELECT"), "")
+	r.mustRunSQL(r.inUse, manualCommand(t, rotationGuide, `^(SELECT pg_terminate_backend[^;]*)`))
+
+	if db.hasService {
+		r.startInstances()
+	}
+	r.rotate(sqlUser{"shop_b", "second"}, db.hasService)
+	r.rotate(sqlUser{"shop_a", "third"}, db.hasService)
+	if r.mustRunSQL(r.admin, serverProcess) != pid {
+		t.Error("the guide has terminated a process of the server")
+	}
+}
+
+const rotationGuide = "docs/secrets.md"
+
+// guideSQL returns the block of rotationGuide that starts with a pattern.
+func guideSQL(t *testing.T, start string) string {
+	t.Helper()
+	return manualCommand(t, rotationGuide, "(?s)^```sql\n("+start+".*?)^```")
+}
+
+// A passwordRotation is a database on which an administrator follows rotationGuide.
+type passwordRotation struct {
+	*recipeHost
+	admin sqlUser
+	inUse sqlUser // by the application
+}
+
+func (r *passwordRotation) startInstances() {
+	r.env = append(r.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(r.dir, "prod.age"))
+	r.mustRunScript(`confman share -always '*-production' prod-hosts $(confman -keygen age) -y
+		echo first | confman set shop-production DB_USER=shop_a -secret DB_PASSWORD`)
+	r.install("query", `echo "$1" | `+psql(sqlUser{"$DB_USER", "$DB_PASSWORD"}))
+	for range 2 {
+		r.start(`confman run -rolling -healthy 2s -probe 'query "TABLE orders"' shop-production -- sleep 3600`)
+	}
+	r.waitForPrograms("shop-production", `(?s)running.*running`)
+}
+
+var sqlStatement = regexp.MustCompile(`[^;]+;`)
+
+// follow runs a block of the guide, and returns its output. After each statement, the application
+// must be able to read, write and migrate, and the administrator to log in.
+func (r *passwordRotation) follow(block string) (output string) {
+	r.t.Helper()
+	const work = "INSERT INTO orders VALUES (5); TABLE orders; DROP TABLE carts; CREATE TABLE carts (id serial)"
+	for _, statement := range sqlStatement.FindAllString(block, -1) {
+		output += r.mustRunSQL(r.admin, statement)
+		if _, err := r.trySQL(r.inUse, work); err != nil {
+			r.t.Fatalf("after %s\nthe application fails: %v", statement, err)
+		}
+		if _, err := r.trySQL(r.admin, "SELECT 1"); err != nil {
+			r.t.Fatalf("after %s\nthe administrator is locked out: %v", statement, err)
+		}
+	}
+	return output
+}
+
+// rotate moves the application to next, while a forgotten job stays connected as the old user. That
+// user must lose all access.
+func (r *passwordRotation) rotate(next sqlUser, hasService bool) {
+	t, old := r.t, r.inUse
+	fillIn := strings.NewReplacer("shop_a", old.name, "shop_b", next.name, "...", next.password).Replace
+	job := r.start("env PGAPPNAME=forgotten " + psql(old) + ` -c '\warn connected' -c 'SELECT pg_sleep(3600)'`)
+	job.waitForStderr("connected")
+
+	r.follow(fillIn(guideSQL(t, "ALTER ROLE shop_b")))
+	if hasService {
+		r.writeText("password", next.password+"\n")
+		r.mustRunScript(fillIn(manualCommand(t, rotationGuide, `^(confman set .*DB_USER=shop_b .*)`)))
+	}
+	r.inUse = next
+
+	listSessions := fillIn(guideSQL(t, "SELECT"))
+	if got := r.follow(listSessions); !strings.Contains(got, "forgotten") {
+		t.Errorf("got the sessions %q, want the job of %s", got, old.name)
+	}
+	r.follow(fillIn(guideSQL(t, "ALTER ROLE shop_a")))
+	r.waitForSQL(r.admin, listSessions, "")
+	if _, err := r.trySQL(old, "SELECT 1"); err == nil {
+		t.Errorf("%s can still log in", old.name)
+	}
 }
