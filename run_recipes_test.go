@@ -242,7 +242,7 @@ func (h *recipeHost) checkNewPod() {
 
 // prepareNginx writes the parts of the configuration that differ between hosts.
 func (h *recipeHost) prepareNginx() {
-	h.install("nginx-reloaded", h.adapt(manualCommand(h.t, "docs/reference/run.md", `(?s)^#!/bin/sh\n(.*?)^END`)))
+	h.install("nginx-reloaded", h.adapt(manualCommand(h.t, "docs/reference/run.md", `(?s)nginx-reloaded <<'END'\n#!/bin/sh\n(.*?)^END`)))
 	h.install("nginx", "sed -n 's/^# //p' nginx.conf >>seen\nexec "+requireTool(h.t, "nginx")+` -p "$PWD" "$@"`)
 	h.writeText("listen.conf", "listen "+h.addr+";")
 }
@@ -469,6 +469,32 @@ func TestRecipeCancelledWorkflow(t *testing.T) {
 	step.cmd.Process.Signal(syscall.SIGINT)
 	instance.waitForNote("1")
 	step.waitForExit(1)
+}
+
+// TestRecipeCelery runs the start script twice on one host, with a stand-in that cannot reach its
+// broker. Each must cancel only its own consumer, then stop its worker, and exit as that does.
+func TestRecipeCelery(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "recipe-celery"
+	n.put(t, ns, "LEVEL", "1")
+	h := newRecipeHost(t, adminKey, n)
+	h.install("worker", manualCommand(t, "docs/reference/run.md", "(?s)^### Celery$.*?^#!/bin/sh\n(.*?)^```"))
+	h.install("celery", `case "$3 $4" in
+		"control -d") echo "$5 $6" >>notes; exit 69;;
+		"worker -n") trap 'echo stopped >>notes; exit 7' TERM; echo "$5 ready" >>notes; while :; do sleep 0.1; done;;
+		esac`)
+	var names []string
+	for range 2 {
+		svc := h.startDetached("-healthy", "0s", ns, "--", "worker")
+		svc.waitForNote("ready")
+		name := svc.readNotes()[0]
+		svc.stop(7)
+		svc.checkNotes(name, "ready", name, "cancel_consumer", "stopped")
+		names = append(names, name)
+	}
+	if names[0] == names[1] {
+		t.Errorf("both workers are named %s", names[0])
+	}
 }
 
 // The part of TestRecipes that rotates a password in PostgreSQL.
