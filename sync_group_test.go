@@ -153,7 +153,7 @@ func (w *groupWorld) join(o *syncedObject) {
 	o.latest = w.layersOf(w.stored).layers
 	o.watcher = newLayerWatcher(&apiClient{}, o.refs, o.object.String(), "shop", nil)
 	w.reader = newGrantReader(o, "shop")
-	record := w.leader.view(time.Now())
+	record := w.send().Record
 	if record.Good != nil && o.startWithGood(w.layersOf(record.Good), record) {
 		w.reader.override = record.Override
 	}
@@ -165,13 +165,18 @@ func (w *groupWorld) changeLeader() {
 	w.since = time.Now()
 }
 
-// checkIn plays one check-in and the response.
-func (w *groupWorld) checkIn() {
+func (w *groupWorld) send() checkInResponse {
 	link := w.reader.link
 	link.next.instanceStatus = link.status
 	link.next.Seq++
 	link.next.Uptime = time.Since(link.started).Milliseconds()
-	response := w.leader.checkIn(link.next, w.roles, uint64(w.revision), time.Now())
+	return w.leader.checkIn(link.next, w.roles, uint64(w.revision), time.Now())
+}
+
+// checkIn plays one check-in and the response.
+func (w *groupWorld) checkIn() {
+	link := w.reader.link
+	response := w.send()
 	if response.Rebuilding {
 		return
 	}
