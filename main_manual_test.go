@@ -637,6 +637,14 @@ func TestMigrationFromConsul(t *testing.T) {
 	m.newAgeKey("age.key")
 	m.wantOutput("consul kv get service/api/prod/PASSWORD", password)
 
+	m.sh(`for folder in application api api,prod api,dev other; do consul kv put config/$folder/db.host $folder; done`)
+	copySpring := manualCommand(t, "docs/reference/consul.md", `^(consul kv export config/ .*)`)
+	m.sh(strings.ReplaceAll(copySpring, "api-prod", "spring"))
+	m.wantOutput("consul kv get -keys -token=$KEY -http-addr="+m.node.url+" spring/", "spring/api,prod/\nspring/api/\nspring/application/")
+	if out, err := m.try(`echo '[""]' | leftovers api-prod`); err == nil {
+		t.Errorf("got the leftovers %q for a source with only its folder", out)
+	}
+
 	copyAll := m.line("Copy the whole store")
 	m.wantHarmless("consul kv export", copyIn, compare, copyBack, copyAll)
 	m.sh("consul kv delete -recurse service/; consul kv put shop/PASSWORD old")
@@ -692,6 +700,10 @@ func TestMigrationFromVault(t *testing.T) {
 	if _, err := m.try(copyBack); err == nil {
 		t.Error("an empty namespace replaced the secret in Vault")
 	}
+
+	m.sh("vault kv put -mount=secret web data=1 PASSWORD=beside")
+	m.sh(manualCommand(t, "docs/migration.md", "`(vault read [^`]*)`") + " | confman set web -secret")
+	m.wantSecret("web", "PASSWORD", "beside")
 }
 
 // TestManualSlack runs the manual's notification script against a webhook that accepts a message,
