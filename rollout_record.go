@@ -235,8 +235,8 @@ func inState(states instanceState) func(*groupMember) bool {
 
 // Former members. A rollout continues without a member that falls silent, but that may be cut off
 // and still run old settings. So a change does not pass while a member that has checked in since the
-// write is silent without it. The member may have been killed instead, and counts as replaced once
-// the group is again as large as at the write and at that member's last check-in.
+// write is silent without it. The member may have been killed instead, and counts as replaced while
+// the group is as large as at the write and at that member's last check-in.
 
 // maxDeparted is how many former members a group knows by name. They do not count against the
 // principal's limits.
