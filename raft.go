@@ -27,7 +27,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -657,50 +656,6 @@ func (n *raftNode) transferLeadership(to member) error {
 	}
 	f := n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress())
 	return awaitFuture(f, n.internalDeadline())
-}
-
-// A leaderClock supplies the time for audit events, scheduled reverts and retention. It follows the
-// system clock, but ignores a large forward jump for a grace period. Timestamps never decrease
-// along the log, so following a mistaken jump would freeze them until real time caught up.
-type leaderClock struct {
-	log *slog.Logger
-
-	mu       sync.Mutex    // guards the fields below
-	bootTime time.Time     // the machine's boot time according to the last trusted reading
-	jumpedAt time.Duration // uptime when the jump was detected; 0 while the clock is trusted
-}
-
-const (
-	clockJumpThreshold = 5 * time.Minute  // smaller steps are accepted as corrections
-	clockJumpGrace     = 10 * time.Minute // a jump that lasts longer is accepted
-)
-
-func (c *leaderClock) now() time.Time { return c.adjust(time.Now(), uptime()) }
-
-// adjust returns the time to use, given the system clock and the machine's uptime.
-func (c *leaderClock) adjust(wall time.Time, uptime time.Duration) time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
-	wall = wall.Round(0)
-	bootTime := wall.Add(-uptime) // changes only when the clock is set
-	ahead := bootTime.Sub(c.bootTime)
-	jumped := !c.bootTime.IsZero() && ahead > clockJumpThreshold
-	if jumped && c.jumpedAt == 0 {
-		c.jumpedAt = uptime
-		c.log.Error("system clock jumped ahead; ignoring the jump for now", "by", ahead, "for", clockJumpGrace)
-	}
-	if jumped && uptime < c.jumpedAt+clockJumpGrace {
-		return c.bootTime.Add(uptime)
-	}
-
-	if jumped {
-		c.log.Warn("system clock is still ahead; accepting the new time", "by", ahead)
-	} else if c.jumpedAt != 0 {
-		c.log.Info("system clock is back to normal")
-	}
-	c.bootTime, c.jumpedAt = bootTime, 0
-	return wall
 }
 
 var leaderChanges = metrics.NewCounter("confman_leader_changes_total")
