@@ -17,7 +17,9 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -83,13 +85,29 @@ func issueCertificate(certFile, keyFile string, addresses []string) error {
 	if ca.key == nil {
 		return checkExternalCertificate(certFile, old.Leaf, addresses)
 	}
+	names := uniqueStrings(certificateNames(old.Leaf), addresses)
+	if time.Now().Before(ca.cert.NotBefore) { // the present clock may be the wrong one, so keep the CA
+		return futureCAError(certFile, ca.cert, names)
+	}
 	if time.Until(ca.cert.NotAfter) < renewalWindow {
 		warnf("the CA expires soon, so a new one will be created; all users must sign in again")
 		if ca, err = newCertAuthority(addresses[0]); err != nil {
 			return err
 		}
 	}
-	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(certificateNames(old.Leaf), addresses))
+	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), names)
+}
+
+// futureCAError returns the error for a CA that is not valid yet. The remedy lists the names,
+// because only certFile records those of an earlier -also.
+func futureCAError(certFile string, ca *x509.Certificate, names []string) error {
+	path, err := filepath.Abs(certFile) // init may have left the user's directory
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("the CA is not valid before %s, and this machine's clock shows %s; if that is wrong, fix the clock; "+
+		"otherwise replace the CA: remove %s and repeat this command with -also %s",
+		formatUTCSeconds(ca.NotBefore), formatUTCSeconds(time.Now()), shellPath(path), shellWord(strings.Join(names, ",")))
 }
 
 // certificateNames returns the host names and IP addresses for which a certificate is valid.

@@ -307,6 +307,66 @@ func TestAmbiguousServer(t *testing.T) {
 	s.mustFail(1, "started in this directory (set CONFMAN_URL", "set", "ambiguous", "A=3")
 }
 
+// TestInitAfterFastClock checks that init renews a certificate from the future. If the CA is from
+// the future too, it must change nothing, and name a remedy that keeps the certificate's names.
+func TestInitAfterFastClock(t *testing.T) {
+	t.Parallel()
+	postdate := func(c *x509.Certificate) {
+		c.NotBefore = time.Now().AddDate(1, 0, 0)
+		c.NotAfter = time.Now().AddDate(3, 0, 0)
+		c.DNSNames = []string{"confman.example.com"}
+	}
+	for name, editCA := range map[string]func(*x509.Certificate){"first init": postdate, "renewal": nil} {
+		t.Run(name, func(t *testing.T) {
+			s := newHomeShell(t)
+			file := func(name string) string { return filepath.Join(s.dir, name) }
+			mustInit := func(args ...string) {
+				t.Helper()
+				if code, _, stderr := s.run("", append([]string{"init"}, args...)...); code != 0 {
+					t.Fatalf("init %q: exit code %d, %s", args, code, stderr)
+				}
+			}
+			contents := func() (all string) {
+				for _, name := range []string{configFileName, "api.crt", "api.key", caCertFile, caKeyFile} {
+					all += text(t, file(name))
+				}
+				return all
+			}
+			writeFile(t, file(configFileName), text(t, "deploy/package/confman.json"))
+			mustInit("10.0.1.10")
+			var selfSigned *testCert
+			ca := selfSigned.issue(t, "CA", editCA)
+			ca.write(t, file(caCertFile), file(caKeyFile))
+			ca.issue(t, "api", postdate).write(t, file("api.crt"), file("api.key"), ca)
+
+			args := []string{"10.0.1.10", "10.0.1.11"}
+			if editCA != nil {
+				before := contents()
+				code, _, stderr := s.run("", "init", args[0], args[1])
+				also := found(stderr, `-also ([\w.,]+)`)
+				if code != 1 || len(also) != 1 || !strings.Contains(stderr, file("api.crt")) {
+					t.Fatalf("got exit code %d, %q; want 1, the file to remove and its names", code, stderr)
+				}
+				if contents() != before {
+					t.Error("the failed init changed a file")
+				}
+				if err := os.Remove(file("api.crt")); err != nil {
+					t.Fatal(err)
+				}
+				args = append(args, "-also", also[0])
+			}
+			mustInit(args...)
+
+			roots := x509.NewCertPool()
+			roots.AppendCertsFromPEM([]byte(text(t, file(caCertFile))))
+			leaf := parseCertificates([]byte(text(t, file("api.crt"))))[0]
+			if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: "confman.example.com"}); err != nil {
+				t.Errorf("clients reject the certificate: %v", err)
+			}
+		})
+	}
+}
+
 // TestInitSelfSignedCertificate checks that an existing self-signed certificate becomes the CA of
 // its replacement, unless it expires soon.
 func TestInitSelfSignedCertificate(t *testing.T) {
