@@ -183,7 +183,7 @@ func nodeMain(id string) {
 		shrinkLogLimits()
 	}
 	if offset, err := time.ParseDuration(os.Getenv("TEST_CLOCK_OFFSET")); err == nil {
-		wallClock = func() time.Time { return time.Now().UTC().Add(offset) }
+		wallClock = offsetClock(offset)
 	}
 	if delay, err := time.ParseDuration(os.Getenv("TEST_LOOKUP_DELAY")); err == nil {
 		useSlowNameServer(delay)

@@ -71,10 +71,11 @@ type raftNode struct {
 // newRaftNode returns a node without Raft storage or a network. buildNode adds those.
 func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
 	n := &raftNode{
-		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: leaderClock{log: logger},
+		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d,
 		queue: make(chan *queuedCommand, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
+	n.clock = leaderClock{node: n, log: logger}
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}
 	n.readIndex = &readIndex{node: n}

@@ -17,10 +17,16 @@ import (
 var wallClock = func() time.Time { return time.Now().UTC() }
 
 // A leaderClock supplies the time for audit events, scheduled reverts and retention. It follows the
-// system clock, but ignores a large forward jump for a grace period. Timestamps never decrease
-// along the log, so following a mistaken jump would freeze them until real time caught up.
+// system clock, but ignores a large forward jump for a grace period, and does not run far ahead of
+// all other voters. A time in the future would end temporary changes, trim the audit log, and
+// freeze the timestamps, which never decrease along the log, until real time caught up.
 type leaderClock struct {
-	log *slog.Logger
+	node *raftNode
+	log  *slog.Logger
+
+	// reports maps a peer's ID to this machine's boot time by that peer's clock. In that form, a
+	// report stays true as time passes, also if the peer stops or this machine's clock is set.
+	reports sync.Map
 
 	mu       sync.Mutex    // guards the fields below
 	bootTime time.Time     // the machine's boot time according to the last trusted reading
@@ -30,9 +36,55 @@ type leaderClock struct {
 const (
 	clockJumpThreshold = 5 * time.Minute  // smaller steps are accepted as corrections
 	clockJumpGrace     = 10 * time.Minute // a jump that lasts longer is accepted
+
+	// maxReportLag is how far a voter's time may be before the last change and still count. That
+	// change can itself be dated clockJumpThreshold ahead.
+	maxReportLag = 2 * clockJumpThreshold
 )
 
-func (c *leaderClock) now() time.Time { return c.adjust(time.Now(), uptime()) }
+// earliestChange predates every cluster. It stands in for the last change of a new one.
+var earliestChange = time.Date(2026, time.November, 1, 0, 0, 0, 0, time.UTC)
+
+func (c *leaderClock) now() time.Time { return c.holdBack(c.adjust(wallClock(), uptime())) }
+
+// observe records the time that a peer has just reported. The zero time of an older node is too
+// early to count.
+func (c *leaderClock) observe(id string, theirs time.Time) {
+	c.reports.Store(id, theirs.Add(-uptime()))
+}
+
+// holdBack applies heldBackTime to the reports of the current voters. It waits for no report.
+func (c *leaderClock) holdBack(own time.Time) time.Time {
+	up := uptime()
+	var others []time.Time
+	for _, m := range c.node.members.voters() {
+		if bootTime, ok := c.reports.Load(m.Id); ok {
+			others = append(others, bootTime.(time.Time).Add(up))
+		}
+	}
+	lastChange := time.Unix(0, c.node.store.applied().Time)
+	return heldBackTime(own, others, lastChange)
+}
+
+// heldBackTime returns own, unless that is far ahead of all other voters, and at least two of them
+// count. It then returns the latest of their times. Unlike with a median, wrong followers can never
+// move the time forward. A time well before the last change does not count, or two followers that
+// boot in 1970 would stall every revert.
+func heldBackTime(own time.Time, others []time.Time, lastChange time.Time) time.Time {
+	earliest := laterTime(lastChange, earliestChange).Add(-maxReportLag)
+	var latest time.Time
+	counted := 0
+	for _, theirs := range others {
+		if theirs.After(earliest) {
+			latest = laterTime(latest, theirs)
+			counted++
+		}
+	}
+	if counted >= 2 && own.Sub(latest) > clockJumpThreshold {
+		return latest
+	}
+	return own
+}
 
 // adjust returns the time to use, given the system clock and the machine's uptime.
 func (c *leaderClock) adjust(wall time.Time, uptime time.Duration) time.Time {
@@ -52,7 +104,7 @@ func (c *leaderClock) adjust(wall time.Time, uptime time.Duration) time.Time {
 	}
 
 	if jumped {
-		c.log.Warn("system clock is still ahead; accepting the new time", "by", ahead)
+		c.log.Warn("system clock is still ahead; accepting the new time unless the other voters disagree", "by", ahead)
 	} else if c.jumpedAt != 0 {
 		c.log.Info("system clock is back to normal")
 	}

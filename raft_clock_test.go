@@ -5,13 +5,34 @@ package main
 import (
 	"fmt"
 	"log/slog"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 	"unsafe"
+
+	"filippo.io/age"
 )
+
+const oneYear = 365 * 24 * time.Hour
+
+// clockFixedFile suspends TEST_CLOCK_OFFSET while it exists in a node's working directory.
+const clockFixedFile = "clock-fixed"
+
+// offsetClock returns the wallClock of a node that has TEST_CLOCK_OFFSET.
+func offsetClock(offset time.Duration) func() time.Time {
+	return func() time.Time {
+		if fileExists(clockFixedFile) {
+			return time.Now().UTC()
+		}
+		return time.Now().UTC().Add(offset)
+	}
+}
 
 // stepWallClock returns what time.Now would have returned instead of now had the system clock been
 // stepped by d: the wall reading moves and the monotonic reading does not. Package time has no API
@@ -34,7 +55,6 @@ func stepWallClock(t *testing.T, now time.Time, d time.Duration) time.Time {
 // jumps only after the grace period.
 func TestClockJump(t *testing.T) {
 	t.Parallel()
-	const year = 365 * 24 * time.Hour
 	began := time.Now() // has a monotonic reading, as in production
 	c := &leaderClock{log: slog.New(slog.DiscardHandler)}
 	for _, m := range []struct {
@@ -45,8 +65,8 @@ func TestClockJump(t *testing.T) {
 		{0, 0, 0},
 		{time.Hour, time.Minute, time.Minute},
 		{2 * time.Hour, -time.Minute, -time.Minute},
-		{3 * time.Hour, 2 * year, -time.Minute},
-		{3*time.Hour + time.Minute, 2 * year, -time.Minute},
+		{3 * time.Hour, 2 * oneYear, -time.Minute},
+		{3*time.Hour + time.Minute, 2 * oneYear, -time.Minute},
 		{3*time.Hour + 2*time.Minute, 0, 0}, // the clock was corrected
 		{5 * time.Hour, time.Hour, 0},
 		{5*time.Hour + clockJumpGrace - 1, time.Hour, 0},
@@ -68,7 +88,7 @@ func TestCommandTimestamp(t *testing.T) {
 	n := s.node
 	n.queue = make(chan *queuedCommand, 1)
 	n.ctx = t.Context()
-	ahead := 2 * 365 * 24 * time.Hour
+	ahead := 2 * oneYear
 	n.clock.adjust(stepWallClock(t, time.Now(), -ahead), uptime()) // the system clock now appears to have jumped
 
 	go n.propose(setCommand("app", "k", "v"), time.Now().Add(time.Minute))
@@ -76,6 +96,264 @@ func TestCommandTimestamp(t *testing.T) {
 	p.done <- commitResult{res: &result{}}
 	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > clockJumpThreshold {
 		t.Errorf("got timestamp %v, which is off by %v", time.Unix(0, p.cmd.Time), off)
+	}
+}
+
+func TestHeldBackTime(t *testing.T) {
+	t.Parallel()
+	now := earliestChange.AddDate(1, 0, 0)
+	in1970 := time.Unix(0, 0).Sub(now)
+	type offsets = []time.Duration
+	for _, tc := range []struct {
+		name             string
+		own              time.Duration
+		others           offsets
+		lastChange, want time.Duration
+	}{
+		{"single node", oneYear, nil, 0, oneYear},
+		{"one report", oneYear, offsets{0}, 0, oneYear},
+		{"one report that counts", oneYear, offsets{0, in1970}, 0, oneYear},
+		{"the latest report", oneYear, offsets{0, time.Minute, -time.Minute, in1970}, 0, time.Minute},
+		{"at the threshold", clockJumpThreshold, offsets{0, 0}, 0, clockJumpThreshold},
+		{"drifting past the threshold", clockJumpThreshold + 1, offsets{0, -time.Minute}, clockJumpThreshold, 0},
+		{"slow leader", -time.Hour, offsets{0, 0}, 0, -time.Hour},
+		{"new cluster, fast leader", oneYear, offsets{0, 0}, in1970, 0},
+		{"new cluster, followers in 1970", 0, offsets{in1970, in1970}, in1970, 0},
+	} {
+		var others []time.Time
+		for _, offset := range tc.others {
+			others = append(others, now.Add(offset))
+		}
+		got := heldBackTime(now.Add(tc.own), others, now.Add(tc.lastChange)).Sub(now)
+		if got != tc.want {
+			t.Errorf("%s: got offset %v, want %v", tc.name, got, tc.want)
+		}
+	}
+}
+
+// TestOneWrongClock lets random leaders write while one clock after another goes wrong, and
+// compares the time of each write with the real time.
+func TestOneWrongClock(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	const drift = maxClockSkew / 2 // of a clock that is right
+	scales := []time.Duration{time.Second, 10 * time.Minute, 24 * time.Hour, 60 * oneYear}
+	within := func(limit time.Duration) time.Duration { return time.Duration(r.Int64N(int64(2*limit))) - limit }
+	for range 500 {
+		now := earliestChange.AddDate(1, 0, 0)
+		lastChange := time.Unix(0, 0)
+		clocks := make([]time.Time, 3+r.IntN(3)) // the leader's is first
+		for range 100 {
+			now = now.Add(within(scales[r.IntN(3)]).Abs())
+			for i := range clocks {
+				clocks[i] = now.Add(within(drift))
+			}
+			wrong := r.IntN(len(clocks))
+			clocks[wrong] = now.Add(within(scales[r.IntN(len(scales))]))
+
+			own := clocks[0]
+			got := heldBackTime(own, clocks[1:], lastChange)
+			isInFuture := got.Sub(now) > clockJumpThreshold+drift
+			isInPast := got.Before(own) && now.Sub(got) > drift
+			overrulesRightClock := wrong != 0 && !got.Equal(own)
+			if isInFuture || isInPast || overrulesRightClock || got.After(own) {
+				t.Fatalf("at %v, with clocks %v and a change at %v: got %v", now, clocks, lastChange, got)
+			}
+			lastChange = laterTime(lastChange, got)
+		}
+	}
+}
+
+// startWithClocks starts three nodes, the leader first, whose clocks then have the given offsets.
+// prepare, if not nil, runs while all are still right.
+func startWithClocks(t *testing.T, offsets [3]time.Duration, prepare func(*node)) (leader *node, followers []*node) {
+	t.Helper()
+	c := startCluster(t, 3, stableLeader, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepDays": 30} })
+	first, others := c.roles()
+	if prepare != nil {
+		prepare(first)
+	}
+	nodes := []*node{first, others[0], others[1]}
+	if offsets[0] != 0 { // it boots as a follower
+		slices.Reverse(nodes)
+	}
+	for i, n := range nodes {
+		if offsets[i] == 0 {
+			continue
+		}
+		n.stop()
+		n.env = append(n.env, "TEST_CLOCK_OFFSET="+offsets[i].String())
+		n.start()
+		c.waitReady()
+	}
+
+	leader = nodes[0]
+	eventually(t, waitTimeout, func() error { // an election needs only one of the two reports
+		for _, row := range leader.clusterStatus(t).Nodes {
+			if row.Role == "unreachable" {
+				return fmt.Errorf("%s has not reported to %s", row.ID, leader.id)
+			}
+		}
+		return nil
+	})
+	leader.moveLeader(t, leader)
+	return leader, nodes[1:]
+}
+
+// wantOffset checks that a recent timestamp comes from a clock with the given offset.
+func wantOffset(t *testing.T, timestamp string, want time.Duration) {
+	t.Helper()
+	at, err := time.Parse(time.RFC3339, timestamp)
+	if got := time.Until(at); err != nil || (got-want).Abs() > clockJumpThreshold {
+		t.Errorf("got timestamp %q, which is %v ahead; want %v", timestamp, got, want)
+	}
+}
+
+// awaitRevert makes a temporary change, and waits until the leader has ended it. The change lasts
+// longer than a round of retentionLoop.
+func awaitRevert(t *testing.T, leader *node) {
+	t.Helper()
+	leader.patch(t, "brief?revert=2s", `{"k":"v"}`)
+	eventually(t, waitTimeout, func() error {
+		if resp := leader.request(t, "GET", keyPath("brief", "k"), ""); resp.status != http.StatusNotFound {
+			return fmt.Errorf("the temporary change has not ended: %v", resp)
+		}
+		return nil
+	})
+}
+
+// TestWrongClocks checks that wrong clocks cost no history, end temporary changes on time, and
+// misdate nothing.
+func TestWrongClocks(t *testing.T) {
+	t.Parallel()
+	to1970 := time.Until(time.Unix(60, 0))
+	for name, offsets := range map[string][3]time.Duration{
+		"fast leader":                          {oneYear, 0, 0},
+		"one slow follower":                    {0, -8 * time.Minute, 0}, // a slower one would be ignored
+		"two fast followers":                   {0, oneYear, oneYear},
+		"two followers in 1970":                {0, to1970, to1970},
+		"two followers before the last change": {0, -time.Hour, -time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var history []eventDoc
+			leader, followers := startWithClocks(t, offsets, func(n *node) {
+				n.put(t, "app", "k", "usual")
+				n.patch(t, "app?revert=2h", `{"k":"temporary"}`)
+				history = n.auditLog(t, "app")
+			})
+			wantOffset(t, leader.put(t, "other", "k", "v").UpdatedAt, 0)
+			awaitRevert(t, leader)
+
+			isSame := func(a, b eventDoc) bool { return a.Hash == b.Hash }
+			if got := leader.auditLog(t, "app"); !slices.EqualFunc(got, history, isSame) {
+				t.Errorf("got history %v, want %v", got, history)
+			}
+			if got := leader.get(t, "app", "k").Value; got != "temporary" {
+				t.Errorf("got value %q, want the temporary one", got)
+			}
+
+			// Unlike a timestamp, a revert's time can be before the last change.
+			followers[0].patch(t, "other?revert=2h", `{"k":"temporary"}`)
+			pending := leader.listAll(t, "/api/v1/reverts", url.Values{})
+			if len(pending) != 2 {
+				t.Errorf("got pending reverts %s, want 2", pending)
+			}
+			for _, revert := range pending {
+				wantOffset(t, found(string(revert), `"revertsAt":"(.*?)"`)[0], 2*time.Hour)
+			}
+
+			identity, err := age.GenerateX25519Identity()
+			if err != nil {
+				t.Fatal(err)
+			}
+			leader.patch(t, "sealed?seal", fmt.Sprintf(`{%q:"%s","k":"v"}`, recipientsKey, identity.Recipient()))
+			setAt := readLabel(leader.get(t, "sealed", "k").Value).setAt
+			wantOffset(t, formatUTCSeconds(setAt), 0)
+		})
+	}
+}
+
+// TestOnlyVotersHoldTimeBack checks that a report stops counting when its node stops voting.
+func TestOnlyVotersHoldTimeBack(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"replica", "removed"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			leader, followers := startWithClocks(t, [3]time.Duration{0, -time.Hour, -time.Hour}, nil)
+			wantOffset(t, leader.put(t, "app", "k", "1").UpdatedAt, -time.Hour)
+
+			former := followers[0]
+			members := []string{leader.id, followers[1].id}
+			if name == "replica" {
+				leader.addMember(t, former, `,"voter":false`)
+				members = append(members, former.id+"-")
+			} else {
+				leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+former.id+"?force", "")
+				former.stop()
+				former.wipe()
+			}
+			slices.Sort(members)
+			leader.waitForMembers(t, members...)
+			wantOffset(t, leader.put(t, "app", "k", "2").UpdatedAt, 0)
+		})
+	}
+}
+
+// TestAPIKeysAfterClockFix checks that what a fast clock has expired is valid again once the clock
+// is right, without a request that reloads the API keys, and that no other API key is affected.
+func TestAPIKeysAfterClockFix(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"expiring", "rotated"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, 1)
+			c.expectedErrors = []string{"system clock"}
+			n := c.nodes[0]
+			n.env = append(n.env, "TEST_CLOCK_OFFSET=48h")
+			fixed := filepath.Join(n.cwd, clockFixedFile)
+			writeFile(t, fixed, "")
+			c.start()
+			n.put(t, "app", "k", "v")
+
+			expired := c.putAPIKey("expired", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`)
+			retired := c.putAPIKey("retired", `{"role":"reader"}`)
+			c.putAPIKey("retired?rotate=0s", "")
+			key := c.putAPIKey(name, `{"role":"reader"}`)
+			if name == "rotated" {
+				c.putAPIKey(name+"?rotate=1d", "")
+			} else {
+				c.putAPIKey(name, fmt.Sprintf(`{"role":"reader","notAfter":%q}`, formatUTCSeconds(time.Now().Add(24*time.Hour))))
+			}
+			ending := startWatches(t, n, "app", key)
+			staying := startWatches(t, n, "app", readerKey)
+
+			if err := os.Remove(fixed); err != nil {
+				t.Fatal(err)
+			}
+			ending.expect(http.StatusUnauthorized)
+			if name == "rotated" {
+				n.request(t, "GET", "/api/v1/keys", "") // the reload drops the old secret
+				c.waitKeyKnown(key, false)
+			}
+			writeFile(t, fixed, "")
+
+			eventually(t, waitTimeout, func() error {
+				if resp := mustDo(t, "GET", n.url+keyPath("app", "k"), key, ""); resp.status != http.StatusOK {
+					return fmt.Errorf("after the fix: %v", resp)
+				}
+				return nil
+			})
+			for _, invalid := range []string{expired, retired} {
+				if resp := mustDo(t, "GET", n.url+keyPath("app", "k"), invalid, ""); resp.status != http.StatusUnauthorized {
+					t.Errorf("an API key that has really expired: got %v, want 401", resp)
+				}
+			}
+			resumed := startWatches(t, n, "app", key)
+			n.put(t, "app", "awaited", "v")
+			resumed.expect(http.StatusOK)
+			staying.expect(http.StatusOK)
+		})
 	}
 }
 

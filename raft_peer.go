@@ -191,6 +191,7 @@ func (p *peerClient) awaitStatus(ctx context.Context, id string, revision uint64
 		return nodeStatus{}, err
 	}
 	p.identities.Store(id, status.Identity)
+	p.node.clock.observe(id, status.Time)
 	return status, nil
 }
 

@@ -13,7 +13,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/go-json-experiment/json"
 )
@@ -298,7 +297,8 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		if err := c.checkActive(); err != nil {
 			return nil, nil, err
 		}
-		l := label{ns: c.ns, typ: v.Type, setAt: time.Now(), mustRotate: exposed.has(name, v.Value)}
+		setAt := c.s.node.clock.holdBack(wallClock()) // findExposure compares it with timestamps
+		l := label{ns: c.ns, typ: v.Type, setAt: setAt, mustRotate: exposed.has(name, v.Value)}
 		secrets[name], err = encryptWithLabel(recipients, l, v.Value)
 		if err != nil {
 			return nil, nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)

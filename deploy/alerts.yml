@@ -132,7 +132,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.peer }} is {{ $value | humanizeDuration }} from the median of {{ $labels.job }}."
-          description: "As leader, it would end temporary changes at the wrong time. Check NTP on its machine."
+          description: "It expires credentials at the wrong time, and as leader it may misdate changes. Check NTP on its machine."
       - alert: ConfmanLogLinesDropped
         expr: increase(confman_dropped_log_lines_total[10m]) > 0
         labels: {severity: warning}

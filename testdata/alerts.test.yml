@@ -149,7 +149,7 @@ tests:
           - exp_labels: {job: confman, peer: node2, severity: warning}
             exp_annotations:
               summary: "The clock of node2 is 2h 0m 0s from the median of confman."
-              description: "As leader, it would end temporary changes at the wrong time. Check NTP on its machine."
+              description: "It expires credentials at the wrong time, and as leader it may misdate changes. Check NTP on its machine."
 
   # Two nodes may briefly lead during an election. Another job is another cluster.
   - interval: 15s
