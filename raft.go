@@ -27,6 +27,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -679,21 +680,29 @@ func countLeaderChanges(changes *metrics.Counter) raft.FilterFn {
 // newRaftLogger returns a logger for Raft that writes to log.
 func newRaftLogger(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Debug})
-	l.RegisterSink(slogSink{log})
+	l.RegisterSink(&slogSink{Logger: log, warnedAt: map[raft.ServerAddress]time.Time{}})
 	return l
 }
 
-type slogSink struct{ *slog.Logger }
+type slogSink struct {
+	*slog.Logger
+	mu       sync.Mutex
+	warnedAt map[raft.ServerAddress]time.Time // the last warning that a peer is unreachable
+}
 
 // Accept implements hclog.SinkAdapter.
-func (s slogSink) Accept(_ string, raftLevel hclog.Level, msg string, args ...any) {
+func (s *slogSink) Accept(_ string, raftLevel hclog.Level, msg string, args ...any) {
 	var attrs []any
+	var peer raft.ServerAddress
 	for pair := range slices.Chunk(args, 2) {
 		if err, ok := pair[len(pair)-1].(error); ok && errors.Is(err, net.ErrClosed) {
 			return // this node closed the connection itself
 		}
 		switch v := pair[len(pair)-1].(type) {
 		case *raft.Raft: // every line already names this node
+		case raft.ServerAddress:
+			peer = v
+			attrs = append(attrs, pair...)
 		case hclog.Format:
 			attrs = append(attrs, pair[0], fmt.Sprintf(fmt.Sprint(v[0]), v[1:]...))
 		default:
@@ -710,5 +719,21 @@ func (s slogSink) Accept(_ string, raftLevel hclog.Level, msg string, args ...an
 		// error when an operator must act, for example on a disk failure.
 		level = slog.LevelWarn
 	}
+	if msg == "failed to heartbeat to" { // several times a second while a peer is down
+		level = slog.LevelDebug
+		s.warnUnreachable(peer, attrs)
+	}
 	s.Log(context.Background(), level, "raft: "+msg, attrs...)
+}
+
+// warnUnreachable repeats Raft's warning about an unreachable peer, at most once a minute. Raft
+// itself logs it only for a voter, only in the first seconds, and without the cause.
+func (s *slogSink) warnUnreachable(peer raft.ServerAddress, attrs []any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.warnedAt[peer]) < time.Minute {
+		return
+	}
+	s.warnedAt[peer] = time.Now()
+	s.Warn("raft: failed to contact", attrs...)
 }

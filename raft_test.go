@@ -13,6 +13,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -291,6 +292,57 @@ func TestLeaderChanges(t *testing.T) {
 	observe(&raft.Observation{Data: raft.Follower})
 	if got := changes.Get(); got != 3 {
 		t.Errorf("got %d leader changes, want 3 (node1, node2, node1)", got)
+	}
+}
+
+// TestFailedHeartbeatLog checks that each unreachable peer causes one warning a minute, which has
+// the cause, and that Raft's other warnings are all logged.
+func TestFailedHeartbeatLog(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		log := newRaftLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})))
+		const seconds = 150
+		for range seconds {
+			for _, peer := range []raft.ServerAddress{"node2", "node3"} {
+				log.Error("failed to heartbeat to", "peer", peer, "backoff time", time.Second, "error", errors.New("refused"))
+			}
+			log.Error("failed to send snapshot to", "peer", "node4")
+			time.Sleep(time.Second)
+		}
+		for pattern, want := range map[string]int{
+			`WARN.*node2.*refused`: 3,
+			`WARN.*node3.*refused`: 3,
+			`WARN.*node4`:          seconds,
+			`DEBUG.*node2`:         seconds,
+		} {
+			if got := len(regexp.MustCompile(pattern).FindAllString(out.String(), -1)); got != want {
+				t.Errorf("%d lines match %s, want %d", got, pattern, want)
+			}
+		}
+	})
+}
+
+// TestStoppedPeerLog checks that the logger recognizes the failed heartbeats of the real Raft.
+func TestStoppedPeerLog(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	stopped := c.followers()[0]
+	stopped.stop()
+	warning := regexp.MustCompile(`level=WARN .* peer=` + stopped.id + `.* error=`)
+	var logs string
+	eventually(t, waitTimeout, func() error {
+		logs = ""
+		for _, n := range c.live() {
+			logs += n.logOutput()
+		}
+		if !warning.MatchString(logs) {
+			return fmt.Errorf("no warning names %s:\n%s", stopped.id, logs)
+		}
+		return nil
+	})
+	if line := regexp.MustCompile(`level=WARN .*heartbeat.* peer=.*`).FindString(logs); line != "" {
+		t.Errorf("a failed heartbeat is a warning: %s", line)
 	}
 }
 
