@@ -473,7 +473,7 @@ func (ms *membership) promote(m member) error {
 }
 
 // handleJoin serves the /join RPC, with which a node asks the leader to replicate to it. It demotes
-// a node that has lost its data, and updates the address of one that has moved. It returns the
+// a node that is empty, and updates the address of one that has moved. It returns the
 // leader's applied index, or 0 if the caller is not a member.
 func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error) {
 	ms.changeMu.Lock()
@@ -514,7 +514,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		}
 	}
 	if status.Holds == holdsNothing && current.voter {
-		ms.node.log.Warn("demoting a node that lost its data until it has caught up", "member", current.Id)
+		ms.node.log.Warn("demoting an empty node until it has caught up", "member", current.Id)
 		if err := ms.change(raft.DemoteVoter, current); err != nil {
 			return nil, err
 		}

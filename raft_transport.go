@@ -194,7 +194,7 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 	switch cmd := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
 		if t.node.catchingUp() {
-			return errors.New("this node lost its data and does not vote until it has caught up")
+			return errors.New("this node started empty and does not vote until it has caught up")
 		}
 		return t.node.disk.checkLogKept()
 	case *raft.TimeoutNowRequest:
