@@ -28,6 +28,27 @@ tests:
               summary: "3% of requests to confman are failing."
               description: "See confman_requests_total for routes and statuses, and the node logs for individual requests."
 
+  # A rolling restart changes the leader up to once per node. Ten changes are a fault.
+  - interval: 1m
+    input_series:
+      - series: 'confman_leader_changes_total{job="confman", instance="restarted"}'
+        values: 1x20 1 2 3 4x20
+      - series: 'confman_leader_changes_total{job="confman", instance="reset"}'
+        values: 7x20 1 2 3 4x20
+    alert_rule_test:
+      - {alertname: ConfmanLeaderChanges, eval_time: 25m}
+      - {alertname: ConfmanLeaderChanges, eval_time: 30m}
+
+  - interval: 1m
+    input_series:
+      - series: 'confman_leader_changes_total{job="confman", instance="node1"}'
+        values: 1x20 2+1x9 11x10
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ConfmanLeaderChanges", alertstate="firing"})
+        eval_time: 31m
+        exp_samples:
+          - {labels: "{}", value: 1}
+
   # Nodes share one alert. A node whose API keys never expire reports NaN.
   - interval: 1h
     input_series:
