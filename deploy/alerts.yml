@@ -46,7 +46,7 @@ groups:
           summary: "{{ $labels.peer }} is {{ $value }} entries behind the leader."
           description: "It is down, its disk is slow or full, or it keeps receiving snapshots."
       - alert: ConfmanLeaderChanges
-        expr: increase(confman_leader_changes_total[15m]) > 5
+        expr: round(increase(confman_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value }} leader changes in 15 minutes."

@@ -28,17 +28,17 @@ tests:
               summary: "3% of requests to confman are failing."
               description: "See confman_requests_total for routes and statuses, and the node logs for individual requests."
 
-  # A rolling restart changes the leader up to once per node. Ten changes are a fault.
-  - interval: 1m
+  # Growing from three nodes to five restarts a node twice, which resets its counter. With scrapes
+  # that are not aligned with the range, increase extrapolates these five changes to more than 5.
+  - interval: 14s
     input_series:
-      - series: 'confman_leader_changes_total{job="confman", instance="restarted"}'
-        values: 1x20 1 2 3 4x20
-      - series: 'confman_leader_changes_total{job="confman", instance="reset"}'
-        values: 7x20 1 2 3 4x20
+      - series: 'confman_leader_changes_total{job="confman", instance="node1"}'
+        values: 7x80 1 2x10 1 2 3x60
     alert_rule_test:
       - {alertname: ConfmanLeaderChanges, eval_time: 25m}
       - {alertname: ConfmanLeaderChanges, eval_time: 30m}
 
+  # Ten changes are a fault.
   - interval: 1m
     input_series:
       - series: 'confman_leader_changes_total{job="confman", instance="node1"}'
