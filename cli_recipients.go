@@ -89,7 +89,6 @@ func (r recipientSet) startingWithUser() (recipientSet, error) {
 			return recipientSet{}, fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
-	warnf(`to give another machine access, run "confman -keygen age" there and "confman share -always %s NAME age1..." here`, r.ns)
 	return r.startingWith(own)
 }
 

@@ -265,11 +265,14 @@ func TestOfferEncryption(t *testing.T) {
 
 	code, out := s.runInTerminalWithStdin(strings.NewReader(envFile), accept, "set", "shop")
 	for _, want := range []string{
-		"DATABASE_URL, SMTP_PASS. " + prompt, "your private key is in ", "confman share -always shop NAME age1...", "4 changed",
+		"DATABASE_URL, SMTP_PASS. " + prompt, "your private key is in ", "4 changed",
 	} {
 		if code != 0 || !strings.Contains(out, want) {
 			t.Errorf("first import: got exit code %d, %q; want 0 and %q", code, out, want)
 		}
+	}
+	if strings.Contains(out, "confman share") {
+		t.Errorf("first import: got %q, want no advice to share", out)
 	}
 	got := s.mustRun("run", "shop", "--", "sh", "-c", `printf "$DATABASE_URL $SMTP_PASS $PORT"`)
 	if want := "postgres://u:hunter2@db/shop hunter3 8080"; got != want {
