@@ -249,6 +249,46 @@ func TestConsoleMatrix(t *testing.T) {
 	checkValues(t, n, prod, map[string]string{"HOST": "dev"})
 }
 
+// TestConsoleInherited checks that a key of the service's base namespace is not missing, and that
+// finding this out reads none of its values.
+func TestConsoleInherited(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), consoleCluster(t)
+	n := c.nodes[0]
+	const base = "console-base"
+	const dev, prod = base + "-dev", base + "-prod"
+	n.patch(t, dev, `{"DB_POOL":1,"DEBUG":true,"HOST":"dev"}`)
+	n.patch(t, prod, `{"HOST":"prod"}`)
+
+	p := b.openSignedIn(n, c.putAPIKey(base, `{"role":"reader"}`), "#/-/service/"+base)
+	p.click("Missing")
+	p.waitKeys("DB_POOL DEBUG")
+	n.patch(t, base, `{"db/pool":10,"HOST":"base","REGION":"eu"}`)
+	p.waitKeys("DEBUG")
+	p.click("All keys")
+	p.waitText("Inherited", `td:not(.missing) > [data-cell="`+prod+`/DB_POOL"]`)
+	p.waitText("Missing", `td.missing > [data-cell="`+prod+`/DEBUG"]`)
+	if reads := n.readers(t, "apiKey="+base); len(reads) != 2 {
+		t.Errorf("got the reads %+v, want only the two environments", reads)
+	}
+
+	// A base inherits nothing, and its present keys say nothing about the past.
+	p.visit("#/-/compare/" + base + "/" + dev)
+	p.waitText("REGION eu Inherited", "tbody")
+	p.waitText("DEBUG Missing", "tbody")
+	p.visit(fmt.Sprintf("#/-/compare/%s/%s@%d", dev, prod, n.lastEvent(t, prod).Revision))
+	p.waitText("DB_POOL 1 Missing", "tbody")
+	p.visit("#/-/compare/" + dev + "/" + prod)
+	p.waitText("DB_POOL 1 Inherited", "tbody")
+
+	limited := c.putAPIKey(base+"-limited", `{"role":"reader","namespaces":["`+base+`-*"]}`)
+	n.patch(t, base, `{"db/pool":null,"DEBUG":false}`)
+	p.waitText("DB_POOL 1 Missing", "tbody")
+	p = b.openSignedIn(n, limited, "#/-/service/"+base)
+	p.click("Missing")
+	p.waitKeys("DB_POOL DEBUG")
+}
+
 // TestConsoleMatrixSpellings checks that the spellings of a key share a row, unless one environment
 // has both, and that each cell stands for its own key.
 func TestConsoleMatrixSpellings(t *testing.T) {

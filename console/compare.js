@@ -1,16 +1,16 @@
 // Compares two namespaces or revisions.
 
-import {valuePreview} from './tables.js'
+import {valuePreview, absentBadge} from './tables.js'
 import {copySettings, restore} from './actions.js'
 import {settingName} from './secrets.js'
-import {loadLive, isConfigEvent} from './store.js'
+import {loadLive, isConfigEvent, watchBaseKeys} from './store.js'
 import {configPath, get} from './api.js'
 import {maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader,
   productionBadge} from './components.js'
 import {parseTime} from './time.js'
 import {canEdit, href, viewHref, go} from './state.js'
-import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey} from './services.js'
+import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey, splitName} from './services.js'
 import {ago, count, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -26,6 +26,9 @@ function parseRef(text) {
 const validateRef = text =>
   parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}
 const namespaceOf = ref => ref.split('@')[0]
+
+/** Returns the base namespace of an environment. A past state has none: it may have changed. */
+const baseOf = ref => ref.includes('@') ? undefined : splitName(ref)?.service
 
 /** Sets author on the rows of a comparison within one namespace: who made each key what it is at ref. */
 async function addAuthors(rows, ref, signal) {
@@ -53,20 +56,24 @@ export async function compareView({ns, args}, signal) {
   const canCopy = !to.includes('@') && canEdit(to) && from !== to, isRestore = namespaceOf(from) === to
   const selected = new Set(), summary = h('div', {role: 'status'}), selection = h('div')
   let rows = []
+  const [inFromBase, inToBase] = await Promise.all([from, to].map(baseOf)
+    .map(base => base && watchBaseKeys(base, signal, () => rows.length > 0 && draw())))
+  const isInherited = row => !row.from && inFromBase?.(row.key) || !row.to && inToBase?.(row.key)
   // Restoring a revision may delete a key, but copying from another namespace never does.
   const isSelectable = row => canCopy && (isRestore || row.from)
   const selectAll = checkbox('Select all', false,
     ({target}) => select(rows.filter(isSelectable), target.checked))
   const table = pagedTable({
     kind: 'matrix comparison', label: 'Differences',
-    signatureOf: row =>
-      JSON.stringify([row.key, row.from?.revision, row.to?.revision, row.author?.updatedAt, selected.has(row.key)]),
+    signatureOf: row => JSON.stringify([
+      row.key, row.from?.revision, row.to?.revision, row.author?.updatedAt, selected.has(row.key), isInherited(row),
+    ]),
     renderRow: row => h('tr',
       canCopy && h('td.select', isSelectable(row) &&
         checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
       h('th.key', {scope: 'row'}, settingName(ns, row.key),
         row.author && h('p.hint', `by ${row.author.updatedBy} `, ago(row.author.updatedAt))),
-      sides(row, from, to)),
+      sides(row, isInherited(row), from, to)),
   })
   fill(table.head, canCopy && h('th.select', selectAll), h('th.key', 'Key'),
     [from, to].map(ref =>
@@ -111,7 +118,7 @@ export async function compareView({ns, args}, signal) {
 }
 
 /** Renders the two entries of a row in columns, or as a diff if both exist and either is long. */
-function sides({key, from, to}, ...refs) {
+function sides({key, from, to}, isInherited, ...refs) {
   const isLong = [from, to]
     .some(entry => entry && !isSealed(entry.value) && (entry.value.length > 80 || entry.value.includes('\n')))
   const isPast = refs.some(ref => ref.includes('@')), isMasked = entry => isPast && mayLeak(key, entry)
@@ -119,7 +126,8 @@ function sides({key, from, to}, ...refs) {
     return h('td.both', {colspan: 2}, maskedDiff(key, from, to))
   }
   const labelOf = ref => ({'data-environment': ref, 'data-production': isProduction(namespaceOf(ref))})
-  return [from, to].map((entry, i) => h('td.cell', {class: !entry && 'missing', ...labelOf(refs[i])}, h('div',
-    !entry ? badge('Missing', 'warning') : isMasked(entry) ? maskedDiff(key, null, entry) : valuePreview(entry),
+  const toneOf = entry => !entry && !isInherited && 'missing'
+  return [from, to].map((entry, i) => h('td.cell', {class: toneOf(entry), ...labelOf(refs[i])}, h('div',
+    !entry ? absentBadge(isInherited) : isMasked(entry) ? maskedDiff(key, null, entry) : valuePreview(entry),
     from && to && typeOf(from) !== typeOf(to) && badge(typeName(typeOf(entry))))))
 }

@@ -116,7 +116,7 @@ function promotionField(promotion, to, typed) {
         : type !== 'string' && badge(typeName(type)),
       h('span.grow'), tools, h('label.inline', secret, 'Secret')),
     box, note,
-    h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Missing in ${to}`))
+    h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Not set in ${to}`))
 }
 
 /** Renders the first fields, and a button that shows the next ones. */

@@ -1,9 +1,10 @@
 // The matrix of a service: one row per key, one column per environment.
 
-import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs, statusLine} from './tables.js'
+import {valuePreview, absentBadge, unsavedBadge, followLink, trackOpenSetting, environmentTabs,
+  statusLine} from './tables.js'
 import {openProposals} from './proposals.js'
 import {undeliveredBadge, watchUndelivered} from './failures.js'
-import {EntryList} from './store.js'
+import {EntryList, watchBaseKeys} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
 import {state, on, emit, canEdit, whyNotEditable, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
@@ -70,6 +71,7 @@ export async function serviceView({args: [service]}, signal) {
     ns, environment, list: await EntryList.open(ns, signal, () => draw()),
     isUndelivered: watchUndelivered(ns, signal, () => draw()),
   })))
+  const isInherited = await watchBaseKeys(service, signal, () => draw())
 
   const targets = columns.filter(({ns}) => canEdit(ns)), canPromote = targets.length > 0 && columns.length > 1
   const hrefOf = (ns, key) =>
@@ -85,9 +87,9 @@ export async function serviceView({args: [service]}, signal) {
   const draftOf = (ns, key) => canEdit(ns) && getDraft(ns, key)
   const table = pagedTable({
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
-    signatureOf: ({key, keys, entries, isMissing}) => JSON.stringify([
-      key, keys, selected.has(key), isMissing, entries.map(entry => entry?.revision),
-      columns.map(({isUndelivered}, i) => isUndelivered(keys[i])),
+    signatureOf: ({key, keys, entries}) => JSON.stringify([
+      key, keys, selected.has(key), isInherited(key), entries.map(entry => entry?.revision),
+      columns.map(({list, isUndelivered}, i) => [!entries[i] && list.isComplete, isUndelivered(keys[i])]),
       columns.map(({ns}, i) => draftOf(ns, keys[i]))
         .map(draft => draft && [draft.value.slice(0, 500), draft.type, draft.isSecret]),
     ]),
@@ -99,13 +101,13 @@ export async function serviceView({args: [service]}, signal) {
     const values = columns.map(({ns}, i) => draftOf(ns, keys[i]) || entries[i])
     const showsTypes = new Set(values.filter(Boolean).map(typeOf)).size > 1
     const cells = columns.map(({ns, environment, list, isUndelivered}, i) => {
-      const key = keys[i], draft = draftOf(ns, key), shown = values[i], isMissing = !shown && list.isComplete
-      const tone = draft ? 'unsaved' : isMissing ? 'missing' : differs[i] && 'differs'
+      const key = keys[i], draft = draftOf(ns, key), shown = values[i], isAbsent = !shown && list.isComplete
+      const tone = draft ? 'unsaved' : isAbsent && !isInherited(key) ? 'missing' : differs[i] && 'differs'
       const label = {'data-environment': environment, 'data-production': isProduction(ns)}
       return h('td.cell', {class: tone, ...label, onclick: followLink},
         h('a', {href: hrefOf(ns, key), 'data-row': true, 'data-cell': `${ns}/${key}`},
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
-          shown ? valuePreview(shown) : isMissing ? badge('Missing', 'warning') : '…',
+          shown ? valuePreview(shown) : isAbsent ? absentBadge(isInherited(key)) : '…',
           shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge(),
           isUndelivered(key) && undeliveredBadge(),
           key !== row && h('span.hint', 'as ', mono(keyName(key)))))
@@ -131,7 +133,8 @@ export async function serviceView({args: [service]}, signal) {
     }
     const all = [...keysByRow.keys()].sort().map(key => {
       const keys = keysByRow.get(key), entries = columns.map(({list}, i) => list.entries.get(keys[i]))
-      return {key, keys, entries, differs: differences(entries), isMissing: isComplete && entries.includes(undefined)}
+      const isMissing = isComplete && entries.includes(undefined) && !isInherited(key)
+      return {key, keys, entries, differs: differences(entries), isMissing}
     }).filter(row => !filter.value || isWanted(row))
     const rows = {
       all, missing: all.filter(row => row.isMissing), differs: all.filter(row => row.differs.includes(true)),

@@ -3,7 +3,7 @@
 
 import {quiet, configPath, send, get, getAll, getList, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
-import {affectsRecipients, namesNamespace, rulesKey, recipientsLast} from './services.js'
+import {affectsRecipients, namesNamespace, rulesKey, recipientsLast, spellingID} from './services.js'
 import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
@@ -104,6 +104,22 @@ export async function loadLive(signal, isRelevant, load, interval) {
   on('reset', () => reload().catch(ignoreOutage), signal)
   await reload()
   return reload
+}
+
+/**
+ * Follows the keys of a base namespace, and returns a function that reports whether it has a key in
+ * any spelling. It fetches no values, so the user does not become a reader.
+ */
+export async function watchBaseKeys(base, signal, onChange) {
+  let spellings = new Set()
+  await loadLive(signal, event => event.namespace === base && affectsNamespaces(event), async () => {
+    const options = {signal, quiet: true, headers: {'Confman-Min-Revision': revision}}
+    const keys = state.namespaces.has(base)
+      ? await getAll(`/namespaces/${base}/keys`, {limit: 10000}, options).catch(ifMissing([])) : []
+    spellings = new Set(keys.map(spellingID))
+    onChange()
+  })
+  return key => spellings.has(spellingID(key))
 }
 
 /** Loads the rows of "confman secrets": any plaintext that takes the place of a secret, and the secrets. */

@@ -21,6 +21,9 @@ export function valuePreview({value, isSecret = false}) {
     : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
 }
 
+/** Stands for the value of a key that a namespace lacks. */
+export const absentBadge = isInherited => isInherited ? badge('Inherited') : badge('Missing', 'warning')
+
 export const unsavedBadge = () => badge('Unsaved', 'info')
 
 /** Creates the line that mentions the leader's last rollback in a namespace, for as long as it is recent. */
