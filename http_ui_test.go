@@ -1682,6 +1682,30 @@ func TestConsoleReads(t *testing.T) {
 	check("payroll shop")
 }
 
+// TestConsoleSecretAdvice checks that the web UI has a remedy for each finding that the CLI has one
+// for, and shows it for as long as it applies.
+func TestConsoleSecretAdvice(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because it uses confman.names
+	public := newIdentity(t).Recipient().String()
+	n.request(t, "PATCH", "/api/v1/config/shop?seal", `{"AGE_RECIPIENTS":"`+public+`","TOKEN":"1"}`)
+
+	const remedy = "confman set " + namesNamespace
+	p := b.openSignedIn(n, adminKey, "#/-/secrets")
+	p.waitText(remedy)
+	p.visit("#/-/sharing/shop")
+	p.waitText(remedy, "#secrets")
+	n.put(t, namesNamespace, "bo", public)
+	p.waitGone(remedy)
+
+	source := text(t, "console/sharing.js")
+	for code := range findingAdvice {
+		if !strings.Contains(source, fmt.Sprintf("has('%s')", code)) {
+			t.Errorf("the web UI has no remedy for %s", code)
+		}
+	}
+}
+
 // TestConsoleOffboarding follows an admin who revokes a leaver's API key and finishes the job.
 func TestConsoleOffboarding(t *testing.T) {
 	t.Parallel()

@@ -59,7 +59,31 @@ const secretLink = ({namespace, key}) =>
 const checklistHint = () => ['As reported by ', mono('confman secrets'),
   '. It is a checklist, not proof: a writer can forge the labels that it reads.']
 
-function secretsPart(secrets) {
+/** Renders what to do about each kind of finding among the secrets of the namespaces in pattern. */
+function remedies(secrets, pattern) {
+  const has = code => secrets.some(({findings}) => findings?.some(finding => finding.code === code))
+  return [
+    (has('rotate') || has('plaintext')) &&
+      h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
+    has('plaintext') && h('p', 'Replace plaintext with a rotated secret, or delete it.'),
+    has('foreign') && h('p', 'If a secret is labelled for another namespace, enter it again, delete it, or use ',
+      mono('confman copy'), '.'),
+    has('invalid-recipients') && h('p', 'Correct the invalid ', mono(recipientsKey), ', or add a sharing rule with ',
+      mono('confman share -always'), '.'),
+    has('unchecked') && h('p', 'To add a missing label, a recipient runs ', mono('confman reseal'), '.'),
+    has('unnamed-recipient') && [
+      h('p', 'To name a recipient, run this command with its public key from the Sharing tab. ',
+        'Remove an unknown recipient with ', mono('confman unshare'), '.'),
+      codeBlock('confman set confman.names NAME=age1...'),
+    ],
+    has('cannot-decrypt') && [
+      h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
+      codeBlock(`confman reseal '${pattern}'`),
+    ],
+  ]
+}
+
+function secretsPart(ns, secrets) {
   if (!secrets.length) return h('p.muted', 'This namespace has no secrets.')
   const row = secret => h('tr', secretLink(secret),
     recordCell('Last set', secret.setAt ? ago(secret.setAt) : h('span.muted', 'unknown')),
@@ -68,6 +92,7 @@ function secretsPart(secrets) {
   return [
     h('p.muted', checklistHint()),
     recordTable('Secrets', ['Key', 'Last set', 'Needs attention'], h('tbody', secrets.map(row))),
+    remedies(secrets, ns),
   ]
 }
 
@@ -116,16 +141,9 @@ export async function secretsView(route, signal) {
     const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
     const secrets = items.filter(isAtRisk)
     const namespaces = new Set(secrets.map(({namespace}) => namespace))
-    const has = code => secrets.some(({findings}) => findings.some(finding => finding.code === code))
     table.show(secrets, emptyState('check', 'No secret needs attention'))
     patch(total, secrets.length > 0 && `${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')}`)
-    patch(advice, notes.map(note => callout('info', `Note: ${note}.`)),
-      (has('rotate') || has('plaintext')) &&
-        h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
-      has('cannot-decrypt') && [
-        h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
-        codeBlock(`confman reseal '*'`),
-      ])
+    patch(advice, notes.map(note => callout('info', `Note: ${note}.`)), remedies(secrets, '*'))
   }, 3000) // the node scans every namespace
   const title = 'Secrets that need attention'
   const header = pageHeader({crumbs: [['Settings', href()]], title, description: checklistHint()})
@@ -169,7 +187,7 @@ export async function sharingView(route, signal) {
       state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal}) : {items: []},
     ])
     patch(recipients, recipientsPart(ns, body))
-    patch(secrets, secretsPart(report.items))
+    patch(secrets, secretsPart(ns, report.items))
   })
   const section = (title, body) => h('section.stack', {id: title.toLowerCase()}, h('h2', title), body)
   return {
