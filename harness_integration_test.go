@@ -196,7 +196,7 @@ echo() { if [[ $* = *SHOP-LINK ]]; then builtin echo "${1/SHOP-LINK/$(lastLink)}
 confman() {
 	case $1 in
 	-data)
-		"$REPOSITORY/confman" "$@" >"$printed" 2>&1 & laptopServer=$!
+		"$REPOSITORY/confman" "$@" >>"$printed" 2>&1 & laptopServer=$!
 		until grep -qs ^curl "$printed"; do sleep 0.1; done
 		cat "$printed"
 		return ;;
@@ -204,6 +204,7 @@ confman() {
 	esac
 	if [[ -p /dev/stdin || ! /dev/stdout -ef /dev/stderr ]]; then command confman "$@"; return; fi
 	SHELL=/bin/bash script -qefc "confman ${*@Q}" /dev/null | tee -a "$printed"
+	return "${PIPESTATUS[0]}"
 }
 systemctl() {
 	command systemctl "$@"

@@ -88,9 +88,29 @@ func TestStandaloneFirstStart(t *testing.T) {
 // which would otherwise keep them busy until the shell exits.
 const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -d ' ' -f 2 | xargs -r umount -l 2>/dev/null\n"
 
+// alarmsScript defines two checks that exit the shell if they fail. checkSecrets bypasses a page's
+// wrapper of confman, which may hide the exit status. checkLogs searches the page's directory, and
+// the log of the service on every simulated machine.
+const alarmsScript = `
+pageDirectory=$PWD
+checkSecrets() { command confman secrets || exit 1; }
+searchLogs() { grep -rsI --exclude-dir={testdata,etc} "$1" "$pageDirectory" /proc/[0-9]*/root/run/confman.log; }
+checkLogs() {
+	if [ -z "$(searchLogs level=INFO)" ]; then echo "found no server's log"; exit 1; fi
+	if searchLogs level=ERROR | grep .; then exit 1; fi
+}
+`
+
+// secretsUnchecked lists the pages after which "confman secrets" fails, with the reason.
+var secretsUnchecked = map[string]string{
+	"docs/install.md":                 "it stops its server, and calls checkSecrets before that",
+	"docs/reference/configuration.md": "it has no login",
+	"docs/reference/sharing.md":       "it shows what an unfinished unshare leaves behind",
+}
+
 // TestManualCommands runs each page's commands verbatim and in order, and compares their output
 // with the page. Each page gets its own Linux namespaces, so it can use fixed ports and paths. With
-// -update, the test rewrites the page's output instead.
+// -update, the test rewrites the page's output instead. A page must also raise no alarm.
 func TestManualCommands(t *testing.T) {
 	t.Parallel()
 	runConcurrently(t, pages(t), func(t *testing.T, page string) {
@@ -106,7 +126,11 @@ func TestManualCommands(t *testing.T) {
 		if !ok {
 			setup = pageSetup[""]
 		}
-		outputs := runBlocks(t, blocks, setup)
+		checks := "checkLogs\n"
+		if secretsUnchecked[page] == "" {
+			checks += "checkSecrets\n"
+		}
+		outputs := runBlocks(t, append(blocks, manualBlock{text: checks}), alarmsScript+setup)
 		if *update {
 			s := text(t, page)
 			for i, b := range blocks {
