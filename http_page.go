@@ -36,7 +36,7 @@ func (c *request) parsePage(kind byte, defaultLimit, maxLimit uint64) (*page, er
 	if limit < 1 || limit > maxLimit {
 		return nil, errBadRequest.errorf("limit must be between 1 and %d", maxLimit)
 	}
-	p := &page{kind: kind, startedAt: c.start, limit: int(limit), maxBytes: maxPageBytes}
+	p := &page{kind: kind, startedAt: c.listStartedAt(), limit: int(limit), maxBytes: maxPageBytes}
 	if v := c.query.Get("cursor"); v != "" {
 		cur, err := parseCursor(v)
 		if err != nil {
@@ -45,7 +45,7 @@ func (c *request) parsePage(kind byte, defaultLimit, maxLimit uint64) (*page, er
 		if cur.kind != kind {
 			return nil, errInvalidCursor
 		}
-		p.startedAt, p.from = cur.startedAt, cur.name
+		p.from = cur.name
 	}
 	return p, nil
 }
@@ -182,10 +182,14 @@ func (c cursor) String() string {
 }
 
 // listStartedAt returns when the first page of the list was requested. Relative times such as -10m
-// are measured from then, so that all pages agree.
+// are measured from then, so that all pages agree. A fast clock is held back, as for timestamps.
 func (c *request) listStartedAt() time.Time {
 	if cur, err := parseCursor(c.query.Get("cursor")); err == nil {
 		return cur.startedAt
 	}
-	return c.start
+	if c.heldBackStart.IsZero() {
+		elapsed := time.Since(c.start)
+		c.heldBackStart = c.s.node.clock.holdBack(wallClock()).Add(-elapsed)
+	}
+	return c.heldBackStart
 }

@@ -240,7 +240,7 @@ func (s *server) resolveWhen(c *request, when string) (uint64, error) {
 
 // revisionAt returns the latest revision at time t, once this node has every change up to then.
 func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
-	now := time.Now()
+	now := s.node.clock.holdBack(wallClock())
 	// Timestamps come from the leader, whose clock may be ahead of this node's.
 	lastWrite := time.Unix(0, s.store.applied().Time)
 	if t.After(now) && t.After(lastWrite) {
@@ -250,7 +250,8 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	// A write with a timestamp up to t can be in flight for at most RequestTimeout.
 	settled := t.Add(s.cfg.requestTimeout())
 	freshAsOf := s.node.readIndex.freshAsOf.Load()
-	upToDate := freshAsOf != nil && !freshAsOf.Before(settled)
+	heldBackBy := time.Since(now) // freshAsOf is on the system clock
+	upToDate := freshAsOf != nil && !freshAsOf.Before(settled.Add(heldBackBy))
 	if !upToDate && !c.query.Has("stale") {
 		barrier := now.Before(settled)
 		if err := s.awaitReadIndex(c.r.Context(), barrier); err != nil {

@@ -49,6 +49,8 @@ type request struct {
 	untimed    bool     // the request waits by design, so latency metrics skip it
 
 	tagsByContent bool // the response has no revision, so its ETag is a hash
+
+	heldBackStart time.Time // see listStartedAt
 }
 
 // newRequest starts a request and sets the headers that every response carries.

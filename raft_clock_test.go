@@ -253,6 +253,14 @@ func TestWrongClocks(t *testing.T) {
 				t.Errorf("got value %q, want the temporary one", got)
 			}
 
+			if got := leader.listAll(t, "/api/v1/audit/app", url.Values{"since": {"-1h"}, "limit": {"1"}}); len(got) != len(history) {
+				t.Errorf("got %d events in the last hour, want %d", len(got), len(history))
+			}
+			tomorrow := formatUTCSeconds(time.Now().Add(24 * time.Hour))
+			if resp := leader.request(t, "GET", keyPath("app@"+tomorrow, "k"), ""); resp.status != http.StatusBadRequest {
+				t.Errorf("a read of tomorrow: got %v, want 400", resp)
+			}
+
 			// Unlike a timestamp, a revert's time can be before the last change.
 			followers[0].patch(t, "other?revert=2h", `{"k":"temporary"}`)
 			pending := leader.listAll(t, "/api/v1/reverts", url.Values{})
@@ -354,6 +362,30 @@ func TestAPIKeysAfterClockFix(t *testing.T) {
 			resumed.expect(http.StatusOK)
 			staying.expect(http.StatusOK)
 		})
+	}
+}
+
+// TestRevocationWithSlowClock checks that a clock that is set back revives no revoked secret.
+func TestRevocationWithSlowClock(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	n.env = append(n.env, "TEST_CLOCK_OFFSET=-1h")
+	fixed := filepath.Join(n.cwd, clockFixedFile)
+	writeFile(t, fixed, "")
+	c.start()
+	first := c.putAPIKey("leaked", `{"role":"reader"}`)
+	second := c.putAPIKey("leaked?rotate=1d", "")
+	third := c.putAPIKey("leaked?rotate=0s", "")
+
+	if err := os.Remove(fixed); err != nil {
+		t.Fatal(err)
+	}
+	n.request(t, "GET", "/api/v1/keys", "") // reloads the API keys
+	for key, want := range map[string]int{first: http.StatusUnauthorized, second: http.StatusUnauthorized, third: http.StatusOK} {
+		if resp := mustDo(t, "GET", n.url+"/api/v1/whoami", key, ""); resp.status != want {
+			t.Errorf("got %v, want %d", resp, want)
+		}
 	}
 }
 
