@@ -284,6 +284,20 @@ func TestConsoleInherited(t *testing.T) {
 	limited := c.putAPIKey(base+"-limited", `{"role":"reader","namespaces":["`+base+`-*"]}`)
 	n.patch(t, base, `{"db/pool":null,"DEBUG":false}`)
 	p.waitText("DB_POOL 1 Missing", "tbody")
+
+	// A validation rule is not a value.
+	p.waitText("DEBUG true Inherited", "tbody")
+	n.put(t, base, "RULES_FOR", base+"-none")
+	p.waitText("DEBUG true Missing", "tbody")
+	n.delete(t, base, "RULES_FOR")
+	p.waitText("DEBUG true Inherited", "tbody")
+
+	// The page loads without access to the base, also if the tab has just lost it.
+	p.allowErrors("403")
+	c.putAPIKey(base, `{"role":"reader","namespaces":["`+base+`-*"]}`)
+	n.request(t, "GET", "/api/v1/keys", "") // reloads the API keys
+	p.visit("#/-/service/" + base)
+	p.waitText("Missing", `td.missing > [data-cell="`+prod+`/DEBUG"]`)
 	p = b.openSignedIn(n, limited, "#/-/service/"+base)
 	p.click("Missing")
 	p.waitKeys("DB_POOL DEBUG")

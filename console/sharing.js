@@ -77,7 +77,8 @@ function remedies(secrets, pattern) {
       codeBlock('confman set confman.names NAME=age1...'),
     ],
     has('cannot-decrypt') && [
-      h('p', 'To add the recipients who cannot decrypt, someone who can runs this command.'),
+      h('p', 'To add the recipients who cannot decrypt, someone who can runs this command, and any ',
+        mono('confman share'), ' that it suggests.'),
       codeBlock(`confman reseal '${pattern}'`),
     ],
   ]

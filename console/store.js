@@ -112,11 +112,12 @@ export async function loadLive(signal, isRelevant, load, interval) {
  */
 export async function watchBaseKeys(base, signal, onChange) {
   let spellings = new Set()
+  const ifUnreadable = error => error.status === 403 ? [] : ifMissing([])(error)
   await loadLive(signal, event => event.namespace === base && affectsNamespaces(event), async () => {
     const options = {signal, quiet: true, headers: {'Confman-Min-Revision': revision}}
     const keys = state.namespaces.has(base)
-      ? await getAll(`/namespaces/${base}/keys`, {limit: 10000}, options).catch(ifMissing([])) : []
-    spellings = new Set(keys.map(spellingID))
+      ? await getAll(`/namespaces/${base}/keys`, {limit: 10000}, options).catch(ifUnreadable) : []
+    spellings = new Set(keys.includes(rulesKey) ? [] : keys.map(spellingID)) // rules are not values
     onChange()
   })
   return key => spellings.has(spellingID(key))
