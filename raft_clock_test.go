@@ -15,8 +15,6 @@ import (
 	"testing"
 	"time"
 	"unsafe"
-
-	"filippo.io/age"
 )
 
 const oneYear = 365 * 24 * time.Hour
@@ -271,11 +269,7 @@ func TestWrongClocks(t *testing.T) {
 				wantOffset(t, found(string(revert), `"revertsAt":"(.*?)"`)[0], 2*time.Hour)
 			}
 
-			identity, err := age.GenerateX25519Identity()
-			if err != nil {
-				t.Fatal(err)
-			}
-			leader.patch(t, "sealed?seal", fmt.Sprintf(`{%q:"%s","k":"v"}`, recipientsKey, identity.Recipient()))
+			leader.patch(t, "sealed?seal", fmt.Sprintf(`{%q:"%s","k":"v"}`, recipientsKey, newIdentity(t).Recipient()))
 			setAt := readLabel(leader.get(t, "sealed", "k").Value).setAt
 			wantOffset(t, formatUTCSeconds(setAt), 0)
 		})
