@@ -1254,7 +1254,7 @@ const format4Release = "ee482c3"
 const format5Release = "c9cc66a"
 
 // latestRelease is the release that must be able to share a cluster with this version.
-const latestRelease = "efd40da2"
+const latestRelease = "eefd04cc"
 
 // startWith starts every node with the binary of a release.
 func (c *cluster) startWith(exe string) {

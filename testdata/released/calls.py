@@ -30,7 +30,7 @@ from replay import (
     unused_port,
 )
 
-LATEST = "efd40da2"
+LATEST = "eefd04cc"
 
 # Every release is built with these versions, whichever its go.mod names.
 RAFT_MODULES = [
