@@ -104,6 +104,8 @@ type config struct {
 	flags             serverFlags
 	file              string         // path of the configuration file, or ""
 	join              bool           // -join or Cluster.Join
+	setsNodeID        bool           // the file has Cluster.NodeId
+	ignoredDataPath   string         // the file's Storage.DataPath, if -data names another directory
 	generatesAdminKey bool           // no API keys are configured, so the node creates one
 	secrets           []nodeSecret   // parsed from Cluster.Secret or Cluster.Secrets
 	proxies           []netip.Prefix // parsed from TrustedProxies
@@ -142,7 +144,7 @@ func (f *serverFlags) flagSet() *flag.FlagSet {
 	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
 	set.StringVar(&f.salvageFile, "salvage", "", "save all that a stopped node's data directory holds in a backup `file`, and exit")
 	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
-	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
+	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file and its certificate, and exit")
 	set.BoolVar(&f.version, "version", false, "print the version, and exit")
 	return set
 }
@@ -182,6 +184,8 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 	return nil
 }
 
+const defaultDataPath = "./data"
+
 func defaultConfig() *config {
 	c := &config{}
 	// Chosen with BenchmarkService. With four busy loops and 200 requests per second on two cores,
@@ -191,7 +195,7 @@ func defaultConfig() *config {
 	c.Cluster.RequestTimeout = 5000
 	c.Cluster.MaxStaleness = 5000
 	c.Cluster.Forward = true
-	c.Storage.DataPath = "./data"
+	c.Storage.DataPath = defaultDataPath
 	c.Storage.MinFreeMiB = 256
 	c.Limits.MaxValueBytes = 1 << 20
 	c.Limits.MaxBodyBytes = defaultMaxBodyBytes
@@ -236,10 +240,7 @@ func loadConfig(path, id string) (*config, error) {
 		return nil, err
 	}
 	if c.Cluster.NodeId == "" {
-		// This is not a usage error. A new machine may receive its hostname later, so systemd
-		// should keep restarting the node.
-		return nil, fmt.Errorf("%s: Cluster.NodeId: missing, and cannot be inferred from the hostname %q or the local addresses; "+
-			"set it or use -node", path, shortHostname())
+		return nil, c.unknownNodeError(path)
 	}
 	return c, nil
 }
@@ -262,7 +263,11 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	if err := c.expandMembers(); err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
+	c.setsNodeID = c.Cluster.NodeId != ""
 	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID())
+	if c.Cluster.NodeId == "" {
+		c.Cluster.NodeId, _ = c.recordedNodeID(path) // unknownNodeError reports the error
+	}
 	if err := c.validate(); err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
@@ -359,48 +364,6 @@ func standardizeJSON(b []byte) ([]byte, error) {
 // minimalConfig is the smallest valid configuration file. Its node generates its own admin key.
 const minimalConfig = `{"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]}}`
 
-// detectNodeID infers which node this machine runs: the only node, the node named after the short
-// hostname, or the only node with a local address. It returns "" if none applies.
-func (c *config) detectNodeID() string {
-	if len(c.Cluster.Nodes) == 1 {
-		return c.Cluster.Nodes[0].Id
-	}
-	if named := c.node(shortHostname()).Id; named != "" {
-		return named
-	}
-	var local []string
-	for _, n := range c.Cluster.Nodes {
-		if isLocalAddress(n.Address) {
-			local = append(local, n.Id)
-		}
-	}
-	if len(local) != 1 {
-		return ""
-	}
-	return local[0]
-}
-
-// isLocalAddress reports whether address is this machine's hostname or one of its IP addresses.
-func isLocalAddress(address string) bool {
-	ip := net.ParseIP(address)
-	if ip == nil {
-		name, _, _ := strings.Cut(address, ".")
-		return strings.EqualFold(name, shortHostname())
-	}
-	ours, _ := net.InterfaceAddrs() // on error, nothing matches
-	return slices.ContainsFunc(ours, func(a net.Addr) bool {
-		network, ok := a.(*net.IPNet)
-		return ok && network.IP.Equal(ip)
-	})
-}
-
-// shortHostname returns the hostname without its domain.
-func shortHostname() string {
-	name, _ := os.Hostname()
-	short, _, _ := strings.Cut(name, ".")
-	return short
-}
-
 // self returns this node's entry in Cluster.Nodes.
 func (c *config) self() nodeConfig { return c.node(c.Cluster.NodeId) }
 
@@ -419,6 +382,16 @@ func (c *config) addresses() (all []string) {
 		all = append(all, n.Address)
 	}
 	return all
+}
+
+// overrideDataPath implements -data.
+func (c *config) overrideDataPath(dir string) {
+	inFile, _ := filepath.Abs(c.Storage.DataPath) // on error, the paths differ
+	inFlag, _ := filepath.Abs(dir)
+	if c.Storage.DataPath != defaultDataPath && inFile != inFlag {
+		c.ignoredDataPath = c.Storage.DataPath
+	}
+	c.Storage.DataPath = dir
 }
 
 // nodeDir returns this node's data directory.
@@ -760,6 +733,10 @@ func (c *config) logWarnings(log *slog.Logger) {
 	upper, lower := c.Cluster.UpperElectionTimeout, c.Cluster.LowerElectionTimeout
 	if upper != 0 && upper != 2*lower {
 		log.Warn("Cluster.UpperElectionTimeout is ignored and is always twice LowerElectionTimeout; remove it")
+	}
+
+	if c.ignoredDataPath != "" {
+		log.Warn("-data overrides Storage.DataPath", "ignored", c.ignoredDataPath, "directory", c.Storage.DataPath)
 	}
 
 	listenHost := cmp.Or(c.Cluster.Listen, c.self().Address)

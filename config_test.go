@@ -151,7 +151,7 @@ func TestMinimalConfig(t *testing.T) {
 	if err == nil || errors.Is(err, errUsage) { // systemd does not restart after a usage error
 		t.Errorf("no matching node: got %v, want an error other than a usage error", err)
 	} else {
-		mustContain(t, err.Error(), "sample.json: Cluster.NodeId: missing", host)
+		mustContain(t, err.Error(), "sample.json: ", host, "-node", "node2", "10.0.1.11")
 	}
 	writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "node2", host).Replace(sampleConfig))
 	if c, err = loadConfig(file, ""); err != nil || c.self().Id != host {
@@ -228,6 +228,7 @@ func TestConfigReload(t *testing.T) {
 	}
 
 	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
+	s := newShell(t, adminKey, n)
 	next := withAPIKey(nextKey, "next", "reader")
 	for _, tc := range []struct {
 		want string
@@ -244,6 +245,7 @@ func TestConfigReload(t *testing.T) {
 		}
 		status(nextKey, http.StatusUnauthorized)
 		status(readerKey, http.StatusOK)
+		s.waitForStatusOutput(0, `^node1 .*reload`)
 		c.configure(withoutAPIKey("next"), withoutAPIKey("mistake"), withoutAPIKey("twice"), withConfig("Storage", "MinFreeMiB", 100))
 	}
 
@@ -261,6 +263,7 @@ func TestConfigReload(t *testing.T) {
 			t.Errorf("want a reload and a list of the fields that need a restart, got: %s", lines)
 		}
 	}
+	s.waitForStatusOutput(0, `^node1 .* ok$`)
 	status(nextKey, http.StatusOK)
 	status(readerKey, http.StatusUnauthorized)
 	status(adminKey, http.StatusOK)
@@ -408,6 +411,41 @@ func TestInvalidConfig(t *testing.T) {
 	} {
 		if _, err := loadSampleConfig(t, limits, `"Limits": {`+l+`}, `+limits); err != nil {
 			t.Errorf("%s: %v", l, err)
+		}
+	}
+}
+
+// TestOverriddenDataPath checks that a node warns if -data makes it ignore another directory.
+func TestOverriddenDataPath(t *testing.T) {
+	t.Parallel()
+	absolute, err := filepath.Abs("moved")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct {
+		inFile, flag string
+		wantWarning  bool
+	}{
+		{"/mnt/disk", "/var/lib/confman", true},
+		{"/mnt/disk", "", false},
+		{"/var/lib/confman/", "/var/lib/confman", false},
+		{"./moved", absolute, false},
+		{"./data", "/var/lib/confman", false}, // the default
+	} {
+		path := filepath.Join(t.TempDir(), "sample.json")
+		writeFile(t, path, strings.Replace(sampleConfig, "./data", tc.inFile, 1))
+		args := []string{"-config", path}
+		if tc.flag != "" {
+			args = append(args, "-data", tc.flag)
+		}
+		c, err := parseServerArgs(args)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var log strings.Builder
+		c.logWarnings(slog.New(slog.NewTextHandler(&log, nil)))
+		if got := strings.Contains(log.String(), tc.inFile); got != tc.wantWarning {
+			t.Errorf("%+v: got the log %q", tc, log.String())
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"math"
 	"os"
@@ -25,7 +26,7 @@ type certReloader struct {
 	pair           *tls.Certificate
 	stamp          string    // currentStamp at the latest reload
 	checkedAt      time.Time // when stamp was last compared with the files
-	rejectedAt     time.Time // when checkReplacement rejected the files; zero if it did not
+	rejectedAt     time.Time // when reload rejected the files; zero if they are in use
 	warnedExpiring bool
 	warnedExpired  bool
 }
@@ -51,7 +52,7 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 	}
 	c.checkedAt = time.Now()
 	changed := c.currentStamp() != c.stamp
-	// A rejected certificate may have become valid since, or the old one may have expired.
+	// Rejected files may have become valid or readable since, or the old certificate may have expired.
 	retry := !c.rejectedAt.IsZero() && time.Since(c.rejectedAt) > time.Minute
 	if changed || retry {
 		if err := c.reload(); err != nil && changed {
@@ -65,18 +66,18 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 // reload reads the files. On error, the old certificate remains in use.
 func (c *certReloader) reload() error {
 	c.stamp = c.currentStamp()
-	c.rejectedAt = time.Time{}
+	c.rejectedAt = time.Now()
 	pair, err := loadKeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return err
 	}
 	if c.pair != nil {
 		if err := checkReplacement(c.pair, pair); err != nil {
-			c.rejectedAt = time.Now()
 			return fmt.Errorf("clients would reject %s: %w (restart to use it anyway)", c.certFile, err)
 		}
 	}
 	c.pair = pair
+	c.rejectedAt = time.Time{}
 	c.log.Info("API certificate loaded",
 		"subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
 	if othersMay(c.keyFile, 0o007) {
@@ -121,17 +122,43 @@ func (c *certReloader) expiry() float64 {
 	return float64(pair.Leaf.NotAfter.Unix())
 }
 
-// warnings returns the warning about a served certificate that expires soon or has expired. address
-// is that of this node. c may be nil.
-func (c *certReloader) warnings(address string) []string {
+// warnings returns the warnings about a served certificate that expires soon or has expired, and about
+// files that cannot replace it. address is that of this node. c may be nil.
+func (c *certReloader) warnings(address string) (all []string) {
 	if c == nil {
 		return nil
 	}
 	pair, _ := c.getCertificate(nil)
-	if time.Until(pair.Leaf.NotAfter) >= expiryWarning {
+	if time.Until(pair.Leaf.NotAfter) < expiryWarning {
+		all = append(all, expiryNotice(pair.Leaf, address))
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.rejectedAt.IsZero() {
+		all = append(all, "cannot use its certificate files; see its log before you restart it")
+	}
+	return all
+}
+
+// checkKeyPair returns an error if a node could not load its certificate. It only warns if neither file
+// exists, as when a pipeline checks the configuration file alone.
+func checkKeyPair(cfg *config) error {
+	if cfg.Tls.Cert == "" {
 		return nil
 	}
-	return []string{expiryNotice(pair.Leaf, address)}
+	isAbsent := func(name string) bool {
+		_, err := os.Lstat(name)
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	if isAbsent(cfg.Tls.Cert) && isAbsent(cfg.Tls.Key) {
+		warnf("%s and %s do not exist here, and a node cannot start without them", cfg.Tls.Cert, cfg.Tls.Key)
+		return nil
+	}
+	if _, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key); err != nil {
+		return usageErrorf("%s: %v", cfg.file, err)
+	}
+	return nil
 }
 
 // certificateProblems returns the reasons why clients would reject this node's certificate. It

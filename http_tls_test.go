@@ -204,6 +204,72 @@ func TestCertificateErrors(t *testing.T) {
 	}
 }
 
+// TestCheckCertificate checks that -check rejects the files with which a node could not start, unless
+// neither exists.
+func TestCheckCertificate(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cert, key := writeCertificate(t, dir, 1)
+	_, otherKey := writeCertificate(t, t.TempDir(), 2)
+	none, dangling := filepath.Join(dir, "none"), filepath.Join(dir, "dangling")
+	if err := os.Symlink(none, dangling); err != nil {
+		t.Fatal(err)
+	}
+	for _, tc := range []struct {
+		cert, key string
+		code      int
+		stderr    string
+	}{
+		{cert, key, 0, ""},
+		{none, none + ".key", 0, none},
+		{none, key, 2, "Tls.Cert"},
+		{cert, none, 2, "Tls.Key"},
+		{cert, otherKey, 2, otherKey},
+		{cert, dir, 2, "Tls.Key"},
+		{dangling, dangling, 2, "Tls.Cert"},
+	} {
+		c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": tc.cert, "Key": tc.key} })
+		code, stdout, stderr := runNode(t, dir, "-check", "-config", c.config)
+		if code != tc.code || (stdout != "") != (code == 0) || !strings.Contains(stderr, tc.stderr) || (stderr == "") != (tc.stderr == "") {
+			t.Errorf("%s and %s: got status %d, stdout %q, stderr %q; want %d and %q", tc.cert, tc.key, code, stdout, stderr, tc.code, tc.stderr)
+		}
+	}
+}
+
+// TestUnusableCertificateWarning checks that a node warns for as long as it cannot use its files.
+func TestUnusableCertificateWarning(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
+	var none *testCert
+	good := none.issue(t, "good", nil)
+	good.write(t, certFile, keyFile)
+	api, err := newCertReloader(certFile, keyFile, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantWarnings := func(when string, want int) {
+		t.Helper()
+		api.checkedAt = time.Time{}
+		api.stamp = "" // file times may not have ticked
+		if got := api.warnings("127.0.0.1"); len(got) != want {
+			t.Errorf("%s: got %q, want %d warnings", when, got, want)
+		}
+	}
+
+	expired := none.issue(t, "expired", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })
+	for name, damage := range map[string]func(){
+		"missing":    func() { os.Remove(keyFile) },
+		"mismatched": func() { expired.write(t, filepath.Join(dir, "other.crt"), keyFile) },
+		"expired":    func() { expired.write(t, certFile, keyFile) },
+	} {
+		damage()
+		wantWarnings(name, 1)
+		good.write(t, certFile, keyFile)
+		wantWarnings("no longer "+name, 0)
+	}
+}
+
 // TestRejectedCertificateReload checks that a node keeps its certificate if clients would reject
 // the new one, logs why, and accepts the next valid one. At startup and with -check, the same
 // problems are warnings.

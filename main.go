@@ -114,6 +114,9 @@ func runServer(ctx context.Context, hup <-chan os.Signal, args []string, stdout 
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
 	case cfg.flags.checkOnly:
+		if err := checkKeyPair(cfg); err != nil {
+			return err
+		}
 		printCheck(stdout, cfg)
 		return nil
 	case cfg.flags.restoreFile != "":
@@ -164,7 +167,9 @@ func parseServerArgs(args []string) (*config, error) {
 	c.flags = f
 	c.file = f.configFile
 	c.join = f.join || c.Cluster.Join
-	c.Storage.DataPath = cmp.Or(f.dataDir, c.Storage.DataPath)
+	if f.dataDir != "" {
+		c.overrideDataPath(f.dataDir)
+	}
 	if c.file == "" {
 		c.restorePorts()
 	}
@@ -302,7 +307,7 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 	n, err := buildNode(cfg, st, files, peers, log)
 	if err == nil {
-		n.warnings = func() []string { return cert.warnings(cfg.self().Address) }
+		n.warnings = func() []string { return append(cert.warnings(cfg.self().Address), s.reloadWarnings()...) }
 		err = s.start(n)
 	}
 	if err != nil {
@@ -570,6 +575,7 @@ func (s *server) reload() {
 		return
 	}
 	next, err := s.reloadConfig()
+	s.reloadFailed.Store(err != nil)
 	if err != nil {
 		s.log.Error("configuration reload failed; keeping the previous configuration", "error", err)
 		return
@@ -582,6 +588,14 @@ func (s *server) reload() {
 		s.log.Warn("some configuration changes require a restart", "members", strings.Join(changed, " "))
 	}
 	s.log.Info("configuration reloaded", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
+}
+
+// reloadWarnings returns a warning from a failed reload until the next successful one.
+func (s *server) reloadWarnings() []string {
+	if !s.reloadFailed.Load() {
+		return nil
+	}
+	return []string{"could not reload its configuration; see its log before you restart it"}
 }
 
 // reloadableFields are the fields that SIGHUP applies. Other changes require a restart.

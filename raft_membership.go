@@ -97,9 +97,10 @@ func withoutMember(members []member, id string) []member {
 type membership struct {
 	node *raftNode
 
-	waitReason atomic.Pointer[string] // why no leader contacts this node, if known
-	removed    atomic.Bool            // the leader reported that this node is no longer a member
-	removals   sync.Map               // node ID to removalStatus; caches removedAt
+	waitReason atomic.Pointer[string]   // why no leader contacts this node, if known
+	removed    atomic.Bool              // the leader reported that this node is no longer a member
+	unjoined   atomic.Pointer[[]string] // the configured nodes that had never joined, as of the last second
+	removals   sync.Map                 // node ID to removalStatus; caches removedAt
 
 	changeMu     sync.Mutex                            // held while the leader changes Raft's configuration
 	peerStatuses atomic.Pointer[map[string]nodeStatus] // on the leader: each member's latest status
@@ -325,45 +326,73 @@ func (ms *membership) monitorLeader() error {
 		ms.waitReason.Store(nil)
 
 		members := memberIDs(ms.all())
+		unjoined, isOutdated, err := ms.compareConfig(members)
+		if ms.node.ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		ms.unjoined.Store(&unjoined)
 		if joined := strings.Join(members, " "); joined != logged {
 			logged = joined
-			if err := ms.warnIfConfigDiffers(members); err != nil && ms.node.ctx.Err() == nil {
-				return err
-			}
+			ms.warnIfConfigDiffers(members, unjoined, isOutdated)
 		}
 	}
 	return nil
 }
 
-// warnIfConfigDiffers compares Cluster.Nodes with the IDs of the cluster's members.
-func (ms *membership) warnIfConfigDiffers(members []string) error {
+// compareConfig compares Cluster.Nodes with the IDs of the cluster's members. It returns the configured
+// nodes that have never joined, and whether the file lacks a member or lists a removed one.
+func (ms *membership) compareConfig(members []string) (unjoined []string, isOutdated bool, _ error) {
 	configured := memberIDs(ms.configured())
-	outdated := slices.ContainsFunc(members, func(id string) bool { return !slices.Contains(configured, id) })
-	var pending []string // configured, but never joined
+	isOutdated = !containsAll(configured, members)
 	for _, id := range configured {
 		if slices.Contains(members, id) {
 			continue
 		}
 		removedAt, err := ms.removedAt(id)
 		if err != nil {
-			return err
+			return nil, false, err
 		}
 		if removedAt > 0 {
-			outdated = true
+			isOutdated = true
 		} else {
-			pending = append(pending, id)
+			unjoined = append(unjoined, id)
 		}
 	}
+	return unjoined, isOutdated, nil
+}
 
-	if outdated {
+// warnIfConfigDiffers logs the results of compareConfig.
+func (ms *membership) warnIfConfigDiffers(members, unjoined []string, isOutdated bool) {
+	if isOutdated {
 		ms.node.log.Warn("Cluster.Nodes does not match the cluster's members; update it so that a node "+
 			"that loses its disk can find its peers", "members", strings.Join(members, " "))
 	}
-	if len(pending) > 0 {
+	if len(unjoined) > 0 {
 		ms.node.log.Warn("some configured nodes have not joined yet; start them with empty data directories",
-			"nodes", strings.Join(pending, " "))
+			"nodes", strings.Join(unjoined, " "))
 	}
-	return nil
+}
+
+// unjoinedWarnings names the configured nodes that have never joined. Only the leader does that, because
+// its file decides which nodes are admitted.
+func (ms *membership) unjoinedWarnings() []string {
+	unjoined := ms.unjoined.Load()
+	if unjoined == nil || !ms.node.isLeader() {
+		return nil
+	}
+	var waiting []string
+	for _, id := range *unjoined {
+		if _, hasJustJoined := ms.get(id); !hasJustJoined {
+			waiting = append(waiting, id)
+		}
+	}
+	if waiting == nil {
+		return nil
+	}
+	return []string{"waiting for " + strings.Join(waiting, ", ") + " to join"}
 }
 
 // seekLeader asks the leader to resume replication to this node. The leader may have stopped

@@ -244,7 +244,7 @@ func TestJoinCluster(t *testing.T) {
 }
 
 // TestGrowSingleNode checks that a single node admits empty nodes without an API request once its
-// configuration lists them, and logs which ones have not joined yet.
+// configuration lists them, and reports which ones have not joined yet.
 func TestGrowSingleNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -280,10 +280,14 @@ func TestGrowSingleNode(t *testing.T) {
 	if log := one.logOutput(); strings.Contains(log, "does not match the cluster's members") {
 		t.Errorf("%s warned about a correct configuration: %s", one.id, log)
 	}
+	operator := newShell(t, adminKey, one)
+	operator.waitForStatusOutput(0, `^node1 .* leader .*node2, node3`)
 	two.start()
+	operator.waitForStatusOutput(0, ` leader .*node3`, ` follower .* ok$`)
 	three.start()
 	c.waitReady()
 	one.waitForMembers(t, "node1", "node2", "node3")
+	operator.waitForStatusOutput(0, ` leader .* ok$`)
 	if e := three.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("read from a new node: got %+v, want v", e)
 	}
@@ -292,6 +296,19 @@ func TestGrowSingleNode(t *testing.T) {
 	if _, _, stderr := host.run("", "status"); strings.Contains(stderr, "cluster") {
 		t.Errorf("got %q, want no word of another cluster", stderr)
 	}
+
+	// A removed node is not missing, although every file still lists it.
+	operator.mustRun("node", "rm", three.id)
+	three.stop()
+	eventually(t, waitTimeout, func() error {
+		for _, n := range []*node{one, two} {
+			if !strings.Contains(n.logOutput(), "does not match the cluster's members") {
+				return fmt.Errorf("%s has not noticed the removal", n.id)
+			}
+		}
+		return nil
+	})
+	operator.waitForStatusOutput(0, ` leader .* ok$`)
 }
 
 // Tests of "confman status", "confman node" and "confman get -stale" with several nodes.

@@ -412,7 +412,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 	if n.warnings != nil {
 		status.Warnings = n.warnings()
 	}
-	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings())
+	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings(), n.members.unjoinedWarnings())
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
 		status.Leader = string(leader.serverAddress())
