@@ -123,46 +123,12 @@ go() {
 	esac
 }
 `,
-	"docs/first-week.md":             firstWeekScript,
 	"docs/access.md":                 singleNodeScript + colleagueScript,
 	"docs/concepts.md":               "export TMPDIR=$PWD\n", // the page starts its own server
 	"docs/reference/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	"docs/http.md":                   "REPOSITORY=$OLDPWD\n" + singleNodeScript,
-	"docs/operations.md":             threeNodesScript,
-	"docs/recovery.md":               threeNodesScript,
-	// The page starts its own server, with the provider that it shows.
-	"docs/sso.md": "REPOSITORY=$OLDPWD\n" + isolatedMachineScript + "mkdir /etc/confman\nsystemctl() { :; }\n",
 	// The page's example needs a certificate. The test binary runs in the repository.
 	"docs/reference/configuration.md": "REPOSITORY=$OLDPWD\nconfman init -also confman.example.com 10.0.1.10 10.0.1.11 10.0.1.12\n",
-	"docs/install.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + `
-set +e
-# A user copies the link from the terminal and pastes it in place of LINK.
-confman() {
-	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # output is redirected
-	case "$*" in
-	"init 10."* | "key add "*) script -qefc "/usr/bin/confman $*" /dev/null | tee printed ;;&
-	"init 10.0.1.10 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
-	"init "* | "key add "*) ;;
-	*LINK*) /usr/bin/confman "${@/LINK/$(grep -o 'https://.*#key=.*' printed | tr -d '\r')}" ;;
-	*) /usr/bin/confman "$@" ;;
-	esac
-}
-curl() { case $* in *releases*) sha256sum confman_amd64.deb >SHA256SUMS ;; *) command curl "$@" ;; esac; } # no downloads in tests
-mkdir confman-linux-amd64
-cp -L confman confman-linux-amd64/
-tar -cf confman-linux-amd64.tar.gz confman-linux-amd64
-touch confman_amd64.deb
-sha256sum confman-linux-amd64.tar.gz >SHA256SUMS
-sudo() { SUDO_USER=ana "$@"; }
-printf '#!/bin/sh\nexec "$@"\n' >/usr/bin/sudo
-chmod +x /usr/bin/sudo
-apt() { installPackage; }
-dnf() { :; }
-go() { :; }
-docker() { :; }
-`,
-	// TestRunSystemd runs the same service under the real systemd.
-	"docs/run.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
 	"docs/kubernetes.md": `
 kubectl() {
 	case $* in
@@ -174,155 +140,17 @@ kubectl() {
 	"": singleNodeScript,
 }
 
-// firstWeekScript makes one machine play a laptop and a server, each with its own home directory. The
-// CLI runs on a terminal, and the link that it has printed last takes the place of a placeholder. The
-// npm stub records its settings in the file "received".
-const firstWeekScript = "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + shopProgramScript + `
-set +e
-unset CI
-mkdir -p laptop/shop server /etc/cron.d
-printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=10 DB_PASSWORD=dev-password >laptop/shop/.env
-printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=50 DB_PASSWORD=production-password >laptop/shop/.env.production
-printf '#!/bin/sh\necho $DB_PASSWORD $DATABASE_URL $DB_POOL >>received\n' >npm
-chmod +x npm
-sed s/8000/3000/ /usr/local/bin/shop | install /dev/stdin /usr/local/bin/npm # the server's
-printed=$PWD/printed
-onLaptop() { HOME=$REPOSITORY/laptop; cd ~/shop; }
-onServer() { HOME=$REPOSITORY/server; cd; }
-go() { :; }
-runCronJob() { env -i HOME="$HOME" CONFMAN_NODE="$CONFMAN_NODE" sh -c "$(cut -d ' ' -f 7- /etc/cron.d/confman)"; }
-lastLink() { grep -o 'http[^ ]*#key=[^[:space:]]*' "$printed" | tail -1; }
-echo() { if [[ $* = *SHOP-LINK ]]; then builtin echo "${1/SHOP-LINK/$(lastLink)}"; else builtin echo "$@"; fi; }
-confman() {
-	case $1 in
-	-data)
-		"$REPOSITORY/confman" "$@" >>"$printed" 2>&1 & laptopServer=$!
-		until grep -qs ^curl "$printed"; do sleep 0.1; done
-		cat "$printed"
-		return ;;
-	login) set -- login "$(lastLink)" ;;
-	esac
-	if [[ -p /dev/stdin || ! /dev/stdout -ef /dev/stderr ]]; then command confman "$@"; return; fi
-	SHELL=/bin/bash script -qefc "confman ${*@Q}" /dev/null | tee -a "$printed"
-	return "${PIPESTATUS[0]}"
-}
-systemctl() {
-	command systemctl "$@"
-	[ "$1" != restart ] || until curl -sfk https://10.0.1.10:5000/health/ready >/dev/null; do sleep 0.1; done
-}
-installPackage
-systemctl stop confman # the laptop's server needs its port
-onLaptop
-`
-
-// threeNodesScript makes one machine play all three nodes. It has their addresses, copies of the
-// system directories, and a systemctl stub that runs the unit as its user. "enable --now" and
-// "disable --now" apply to every node, and everything else to the first.
-const threeNodesScript = `
-hostname node1
-for a in 10 11 12 13; do ip addr add 10.0.1.$a/32 dev lo; done
-cp -a /etc etc; mount --bind etc /etc; mount -t tmpfs none /var/lib; mount -t tmpfs none /usr/local/bin
-declare -A pid
-unit() { sed -n "s/^$1=//p" /etc/systemd/system/confman.service; }
-start() {
-	kill -0 ${pid[$1]:-none} 2>/dev/null && return
-	install -d -m 0700 -o $(unit User) -g $(unit User) /var/lib/$(unit StateDirectory)
-	setpriv --reuid $(unit User) --regid $(unit User) --init-groups env $(unit Environment) $(unit ExecStart) -node $1 >>$1.log 2>&1 & pid[$1]=$!
-}
-stop() { kill $2 ${pid[$1]}; wait ${pid[$1]} 2>/dev/null; }
-systemctl() {
-	case $1 in
-	enable) for n in node1 node2 node3; do start $n; done ;;
-	disable) for n in node1 node2 node3; do stop $n; done ;;
-	start) start node1 ;;
-	stop) stop node1 ;;
-	restart) stop node1; start node1 ;;
-	kill) stop node1 -KILL; start node1 ;;
-	esac
-}
-healthy() {
-	for a in 10 11 12; do curl -sf --retry 20 --retry-delay 1 --retry-all-errors https://10.0.1.$a:5000/health/ready; done
-	for _ in {1..30}; do confman status && break; sleep 0.2; done
-}
-useradd --system --no-create-home confman
-install -m 0755 confman /usr/local/bin/
-install -d -m 2750 -g confman /etc/confman
-install -m 0644 deploy/confman.service /etc/systemd/system/
-export CONFMAN_KEY=$(confman init 10.0.1.10 10.0.1.11 10.0.1.12)
-export CONFMAN_URL=https://10.0.1.10:5000,https://10.0.1.11:5000,https://10.0.1.12:5000
-export SSL_CERT_FILE=/etc/confman/api.crt CURL_CA_BUNDLE=/etc/confman/api.crt
-systemctl enable --now confman
-healthy
-confman set web GREETING=hello
-`
-
-// threeMachinesScript simulates a network inside an isolated machine. This machine gets the address
-// 10.0.1.10, and others are created when ssh first connects to them. installPackage imitates the
-// Debian package; TestPackage installs the real one. systemctl waits for the server to start, since
-// a user types more slowly than a script.
-const threeMachinesScript = `
-ip link add cable type bridge
-ip link set cable up
-ip addr add 10.0.1.10/24 dev cable
-installPackage() {
-	cp -L "$(type -P confman)" /usr/bin/
-	sed s,/usr/local/bin/,/usr/bin/, "$REPOSITORY/deploy/confman.service" >/usr/lib/systemd/system/confman.service
-	install -D -m 0644 -t /usr/share/confman "$REPOSITORY/deploy/package/confman.json"
-	sh "$REPOSITORY/deploy/package/postinstall" configure
-}
-systemctl() {
-	command systemctl "$@"
-	[ "$1" != stop ] || return
-	for _ in {1..900}; do curl -sk https://10.0.1.10:5000/health || curl -s http://127.0.0.1:5000/health && return; sleep 0.2; done >/dev/null
-	cat /run/confman.log
-}
-on() {
-	local a=${1#*@}
-	if [ ! -e "/run/$a" ]; then
-		unshare -m -n sleep infinity & echo $! >"/run/$a"
-		until [ "$(readlink /proc/$!/ns/net)" != "$(readlink /proc/$$/ns/net)" ]; do sleep 0.1; done
-		ip link set cable up
-		ip link add to${a##*.} master cable type veth peer name eth0 netns $!
-		ip link set to${a##*.} up
-		on $a "ip link set lo up; ip link set eth0 up; ip addr add $a/24 dev eth0
-			for d in /etc/confman /var/lib/confman /run; do mount -t tmpfs none \$d; done
-			mkdir -p /run/systemd/system
-			chgrp confman /etc/confman; chmod 2750 /etc/confman
-			install -m 0640 -g confman /usr/share/confman/confman.json /etc/confman/
-			systemctl start confman"
-	fi
-	nsenter -t "$(cat "/run/$a")" -m -n bash -c "$2"
-}
-ssh() { on "$1" "${*:2}"; }
-`
-
-// shopProgramScript creates the example service of docs/run.md.
-const shopProgramScript = `install -D /dev/null /usr/share/shop/health
-cat >/usr/local/bin/shop <<'END'
-#!/bin/sh
-echo "$GREETING, the password has ${#DB_PASSWORD} characters"
-exec busybox httpd -f -p 127.0.0.1:8000 -h /usr/share/shop
-END
-chmod +x /usr/local/bin/shop
-`
-
-// fakeSystemdMachineScript is isolatedMachineScript with the systemctl stub from testdata.
-const fakeSystemdMachineScript = isolatedMachineScript + `cp "$REPOSITORY/testdata/systemctl" /usr/bin/systemctl
-`
-
 // isolatedMachineScript is the preamble of a script that runs in its own namespaces. It discards
 // all changes to /etc, /usr, /var and /run.
 const isolatedMachineScript = `set -eu
 unset CONFMAN_URL CONFMAN_KEY
 export HOME=$PWD
 mount -t tmpfs none /run
-mkdir -p /run/systemd/system
 for d in etc usr var; do
 	mkdir /run/$d /run/$d.work
 	mount -t overlay none -o lowerdir=/$d,upperdir=/run/$d,workdir=/run/$d.work /$d
 done
 ip link set lo up
-rm -f /usr/bin/deb-systemd-invoke /var/lib/man-db/auto-update # indexing man pages is slow
 `
 
 // runOrFail runs a command and returns its combined output.

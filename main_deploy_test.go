@@ -253,77 +253,6 @@ func TestOutputOwnedByOtherUser(t *testing.T) {
 	}
 }
 
-// TestInitGrowsToCluster turns a trial server into a production server and then into a three-node
-// cluster, using only the commands that init prints (at most two per machine). Existing logins and
-// running applications must keep working throughout.
-func TestInitGrowsToCluster(t *testing.T) {
-	t.Parallel()
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out := runOnMachine(t, "export PATH=$PWD:$PATH CONFMAN_NODE="+manualNode+"; ln -s "+exe+" confman\n"+threeMachinesScript+`
-trap 'cat /run/confman.log output | grep -v "msg=\"raft: "' ERR
-installPackage
-until confman set web GREETING=other; do sleep 0.1; done
-mkdir try
-cd try
-confman >out & trial=$!
-until grep -s '^curl' out; do sleep 0.1; done
-confman set web GREETING=hello
-kill $trial
-wait $trial
-
-onTerminal() { script -qefc "$*" /dev/null </dev/null | tr -d '\r' >output; }
-steps() { grep '^  [a-z-]* ' output | tee -a steps; }
-link() { grep -o 'https://.*#key=.*' output; }
-onTerminal confman init 10.0.1.10
-eval "$(steps)"
-until curl -sk https://10.0.1.10:5000/health; do sleep 0.1; done
-first=$(link)
-
-cd ..
-mkdir operator ana bob
-export HOME=$PWD/operator
-confman login "$first"
-onTerminal confman key add ana -role admin
-ana=$(link)
-export HOME=$PWD/ana
-confman login "$ana"
-[ "$(confman get web)" = GREETING=hello ]
-confman run web -- sh -c 'echo "$GREETING" >>seen; exec sleep 600' 2>run.log &
-until grep -s hello seen; do sleep 0.1; done
-certificate() { curl -sk -w '%{certs}' -o /dev/null https://10.0.1.10:5000/health; }
-before=$(certificate)
-
-confman init 10.0.1.11 10.0.1.12 2>output
-eval "$(steps | tac)" # deliberately in reverse order
-for a in 10 11 12; do
-	[ "$(grep -c "@10.0.1.$a " steps)" -le 2 ]
-	until curl -skf "https://10.0.1.$a:5000/health/ready"; do sleep 0.2; done
-	HOME=$PWD/bob confman login "${ana/10.0.1.10/10.0.1.$a}"
-	[ "$(HOME=$PWD/bob CONFMAN_URL=https://10.0.1.$a:5000 confman get web)" = GREETING=hello ]
-done
-on 10.0.1.11 "HOME=/run confman get web 2>&1 || true" | grep 'no API key; run' # its first-start key is no longer valid
-until confman set web GREETING=again; do sleep 0.2; done
-until grep -s again seen; do sleep 0.1; done
-
-until [ "$(certificate)" != "$before" ]; do sleep 0.2; done
-before=$(certificate)
-confman init 10.0.1.10 2>output
-until [ "$(certificate)" != "$before" ]; do sleep 0.2; done
-confman set web GREETING=renewed
-until grep -s renewed seen; do sleep 0.1; done
-HOME=$PWD/bob confman login "$first"
-steps >/dev/null
-cat try/steps steps
-`)
-	if strings.Contains(out, "authority.key") {
-		t.Error("a printed command mentions authority.key, which must stay on the first machine")
-	}
-	t.Log(out)
-}
-
 // TestPromtool validates the Prometheus files in deploy/, and a node's metrics, with promtool.
 func TestPromtool(t *testing.T) {
 	requireTool(t, "promtool")
@@ -388,7 +317,7 @@ func TestSystemd(t *testing.T) {
 }
 
 // runOnMachine runs a bash script in an empty directory on a simulated machine, which is a set of
-// new Linux namespaces with a fake systemd. It returns the script's output.
+// new Linux namespaces without systemd. It returns the script's output.
 func runOnMachine(t *testing.T, script string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -404,7 +333,7 @@ func runOnMachine(t *testing.T, script string) string {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", append(unshareFlags, "bash", "-c", fakeSystemdMachineScript+script)...)
+	cmd := exec.CommandContext(ctx, "unshare", append(unshareFlags, "bash", "-c", isolatedMachineScript+script)...)
 	cmd.WaitDelay = 5 * time.Second
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(os.Environ(), "REPOSITORY="+repo)
@@ -631,84 +560,85 @@ func TestPackage(t *testing.T) {
 		t.Fatalf("%v; run deploy/release to build the package", err)
 	}
 	t.Parallel()
-	out := runOnMachine(t, "package="+file+`
-trap 'cat /run/confman.log' ERR
-step() { printf '\n== %s\n' "$*"; }
-stopped() { ! pgrep -x confman; }
+	network := newHostNetwork(t)
+	runOrFail(t, "cp", file, network.share("confman_amd64.deb"))
+	root := network.boot("10.0.1.10")[0].root()
+	const (
+		install = "dpkg -i /mnt/confman_amd64.deb"
+		hasData = `[ "$(confman get web)" = GREETING=hello ]`
+		pid     = "systemctl show -P MainPID confman"
+		stopped = `[ -z "$(pgrep -x confman)" ]`
+	)
 
-step install, then write and read a value
-dpkg -i "$package"
-confman set web GREETING=hello
-[ "$(confman get web)" = GREETING=hello ]
-[ "$(ps -o user= -p "$(cat /run/confman.pid)")" = confman ]
-man -l /usr/share/man/man1/confman.1.gz | grep -c 'confman node add' # -q would break the pipe
+	root.run(install)
+	root.retry("confman set web GREETING=hello")
+	root.run(`[ "$(ps -o user= -p "$(` + pid + `)")" = confman ]
+		zcat /usr/share/man/man1/confman.1.gz | grep 'confman node add'`)
 
-step an upgrade restarts the node and keeps its configuration and data
-echo >>/etc/confman/confman.json
-cp /etc/confman/confman.json before
-node=$(cat /run/confman.pid)
-dpkg -i "$package"
-[ "$node" != "$(cat /run/confman.pid)" ]
-cmp before /etc/confman/confman.json
-until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
+	// An upgrade restarts the node, and keeps its configuration and data.
+	root.run("echo >>/etc/confman/confman.json; cp /etc/confman/confman.json before")
+	before := root.run(pid)
+	root.run(install)
+	if root.run(pid) == before {
+		t.Error("an upgrade did not restart the node")
+	}
+	root.run("cmp before /etc/confman/confman.json")
+	root.retry(hasData)
 
-step a removal keeps both
-dpkg -r confman
-stopped
-cmp before /etc/confman/confman.json
-[ -s /var/lib/confman/node1/raft.db ]
-dpkg -i "$package"
-until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
+	// A removal keeps both.
+	root.run("dpkg -r confman")
+	root.run(stopped)
+	root.run("cmp before /etc/confman/confman.json")
+	root.run(install)
+	root.retry(hasData)
 
-step a missing configuration is reported and the data is kept
-rm /etc/confman/confman.json
-dpkg -i "$package"
-until tail -n 1 /run/confman.log | grep -q 'confman.json: no such file or directory; restore it'; do sleep 0.1; done
-install -m 0640 -g confman before /etc/confman/confman.json
-systemctl restart confman
-until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
+	// A missing configuration is reported, and the data is kept.
+	root.run("rm /etc/confman/confman.json")
+	root.run(install)
+	root.retry("journalctl -u confman | grep 'confman.json: no such file or directory; restore it'")
+	root.run("install -m 0640 -g confman before /etc/confman/confman.json; systemctl restart confman")
+	root.retry(hasData)
 
-step a manually installed node keeps running
-sed s,/usr/bin/,/usr/local/bin/, /usr/lib/systemd/system/confman.service >/etc/systemd/system/confman.service
-cp /usr/bin/confman /usr/local/bin/
-systemctl restart confman
-node=$(cat /run/confman.pid)
-dpkg -i "$package" 2>&1 | grep '^confman: .*/etc/systemd/system/confman.service'
-[ "$node" = "$(cat /run/confman.pid)" ]
-rm /etc/systemd/system/confman.service
+	// A manually installed node keeps running.
+	root.run(`cp /mnt/deploy/confman.service /etc/systemd/system/
+		cp /usr/bin/confman /usr/local/bin/
+		systemctl daemon-reload
+		systemctl restart confman`)
+	before = root.run(pid)
+	mustContain(t, oneLine.Replace(root.run(install)), "/etc/systemd/system/confman.service")
+	if root.run(pid) != before {
+		t.Error("the package restarted a node that it had not installed")
+	}
+	root.run("rm /etc/systemd/system/confman.service; systemctl daemon-reload")
 
-step a purge leaves nothing
-dpkg -P confman
-stopped
-[ ! -e /etc/confman ]
-[ ! -e /var/lib/confman ]
-`)
-	t.Log(out)
+	// A purge leaves nothing.
+	root.run("dpkg -P confman")
+	root.run(stopped)
+	root.run("[ ! -e /etc/confman ]; [ ! -e /var/lib/confman ]")
 }
 
 // TestPurge checks that purging the package deletes all data, even if the data directory is a mount
 // point or a symlink.
 func TestPurge(t *testing.T) {
 	t.Parallel()
-	runOnMachine(t, `
-purge() {
-	mkdir -p /etc/confman /var/lib/confman/node1
-	touch /etc/confman/confman.json /var/lib/confman/node1/.hidden
-	sh "$REPOSITORY/deploy/package/postremove" purge
-	[ ! -e /etc/confman ]
-	[ -z "$(ls -A "$1")" ]
-}
-mkdir -p /var/lib/confman /run/volume
-mount -t tmpfs none /var/lib/confman
-purge /var/lib/confman
-umount /var/lib/confman
-rmdir /var/lib/confman
-ln -s /run/volume /var/lib/confman
-purge /run/volume
-[ ! -L /var/lib/confman ]
-purge /run/volume
-[ ! -e /var/lib/confman ]
-`)
+	root := newHostNetwork(t).boot("10.0.1.10")[0].root()
+	purge := func(dataDir string) {
+		t.Helper()
+		root.run(`mkdir -p /etc/confman /var/lib/confman/node1
+			touch /etc/confman/confman.json /etc/confman.node /var/lib/confman/node1/.hidden
+			sh /mnt/deploy/package/postremove purge
+			[ ! -e /etc/confman ]
+			[ ! -e /etc/confman.node ]
+			[ -z "$(ls -A ` + dataDir + `)" ]`)
+	}
+
+	root.run("mkdir /var/lib/confman /run/volume; mount -t tmpfs none /var/lib/confman")
+	purge("/var/lib/confman")
+	root.run("umount /var/lib/confman; rmdir /var/lib/confman; ln -s /run/volume /var/lib/confman")
+	purge("/run/volume")
+	root.run("[ ! -L /var/lib/confman ]")
+	purge("/run/volume")
+	root.run("[ ! -e /var/lib/confman ]")
 }
 
 // TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the
@@ -859,7 +789,8 @@ func TestInit(t *testing.T) {
 		t.Errorf("init with more addresses: exit status %d, %q, %s", code, key, stderr)
 	}
 	copyCommand := "\n  tar -C " + s.dir + " -c confman.json api.crt api.key | ssh root@srv3.example.com " +
-		"'tar -C /etc/confman -x --no-same-owner --overwrite && systemctl enable confman && systemctl restart confman'\n"
+		"'tar -C /etc/confman -x --no-same-owner --overwrite && echo srv3 | tee /etc/confman.node >/dev/null && " +
+		"chmod 644 /etc/confman.node && systemctl enable confman && systemctl restart confman'\n"
 	if !strings.Contains(stderr, copyCommand) {
 		t.Errorf("init printed\n%s\nwant it to contain %q", stderr, copyCommand)
 	}

@@ -89,12 +89,11 @@ func TestStandaloneFirstStart(t *testing.T) {
 const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -d ' ' -f 2 | xargs -r umount -l 2>/dev/null\n"
 
 // alarmsScript defines two checks that exit the shell if they fail. checkSecrets bypasses a page's
-// wrapper of confman, which may hide the exit status. checkLogs searches the page's directory, and
-// the log of the service on every simulated machine.
+// wrapper of confman, which may hide the exit status. checkLogs searches the page's directory.
 const alarmsScript = `
 pageDirectory=$PWD
 checkSecrets() { command confman secrets || exit 1; }
-searchLogs() { grep -rsI --exclude-dir={testdata,etc} "$1" "$pageDirectory" /proc/[0-9]*/root/run/confman.log; }
+searchLogs() { grep -rsI --exclude-dir=testdata "$1" "$pageDirectory"; }
 checkLogs() {
 	if [ -z "$(searchLogs level=INFO)" ]; then echo "found no server's log"; exit 1; fi
 	if searchLogs level=ERROR | grep .; then exit 1; fi
@@ -103,10 +102,12 @@ checkLogs() {
 
 // secretsUnchecked lists the pages after which "confman secrets" fails, with the reason.
 var secretsUnchecked = map[string]string{
-	"docs/install.md":                 "it stops its server, and calls checkSecrets before that",
 	"docs/reference/configuration.md": "it has no login",
 	"docs/reference/sharing.md":       "it shows what an unfinished unshare leaves behind",
 }
+
+// pagesOnHosts need systemd, so each has a test of its own in main_machines_test.go.
+var pagesOnHosts = []string{"docs/first-week.md", "docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
 
 // TestManualCommands runs each page's commands verbatim and in order, and compares their output
 // with the page. Each page gets its own Linux namespaces, so it can use fixed ports and paths. With
@@ -115,12 +116,8 @@ func TestManualCommands(t *testing.T) {
 	t.Parallel()
 	runConcurrently(t, pages(t), func(t *testing.T, page string) {
 		blocks := manualBlocks(t, page)
-		if len(blocks) == 0 {
+		if len(blocks) == 0 || slices.Contains(pagesOnHosts, page) {
 			return
-		}
-		needRoot := []string{"docs/first-week.md", "docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
-		if slices.Contains(needRoot, page) && os.Getuid() != 0 {
-			t.Fatal("need root to create users and to mount system directories")
 		}
 		setup, ok := pageSetup[page]
 		if !ok {
@@ -163,90 +160,6 @@ until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
 		outputs[i] = regexp.MustCompile(`.* level=WARN .*\n|.*(in use|is taken).*\n`).ReplaceAllString(outputs[i], "") // about the port and the directory
 	}
 	checkBlockOutputs(t, "README.md", blocks, outputs)
-}
-
-// TestManualNewAddress restores the server of the first guide at another address, both as the manual
-// says and as init advises after it has added a node. The old link works with the new address.
-func TestManualNewAddress(t *testing.T) {
-	t.Parallel()
-	_, section, _ := strings.Cut(text(t, "docs/recovery.md"), "\n## Disaster recovery\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	restore := ""
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
-		restore += block[1]
-	}
-	moves := map[string]string{
-		"manual": found(section, "(?s)```console\n(.*?)```")[0],
-		"init":   "confman init 10.0.1.20\nsed -i '/node2/d; s/10.0.1.10/10.0.1.20/' /etc/confman/confman.json\n",
-	}
-	const loseServer = `
-onServer
-confman init 10.0.1.10
-systemctl restart confman
-confman login LINK
-confman set web GREETING=hello
-confman backup confman.backup
-ip addr del 10.0.1.10/24 dev cable
-ip addr add 10.0.1.20/24 dev cable
-sed -i s/10.0.1.10/10.0.1.20/ "$printed"
-`
-	const awaitServer = "until curl -sfk https://10.0.1.20:5000/health/ready; do sleep 0.1; done\nconfman login LINK\n"
-	runConcurrently(t, []string{"manual", "init"}, func(t *testing.T, way string) {
-		blocks := []manualBlock{
-			{text: loseServer + moves[way] + restore + awaitServer, hidden: true},
-			{text: "confman set web GREETING=again\n", output: "...\n- GREETING=hello\n...\n1 changed, revision ... at 10.0.1.20:5000\n"},
-		}
-		checkBlockOutputs(t, "docs/recovery.md", blocks, runBlocks(t, blocks, firstWeekScript))
-	})
-}
-
-// TestManualCopy follows the recipe for a copy twice on a second machine, while production runs. The
-// shell there has production's address and API key.
-func TestManualCopy(t *testing.T) {
-	t.Parallel()
-	_, section, _ := strings.Cut(text(t, "docs/recovery.md"), "\n## Make a copy")
-	section, _, _ = strings.Cut(section, "\n## ")
-	recipe := ""
-	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(section, -1) {
-		recipe += block[1]
-	}
-	recipe = strings.NewReplacer(
-		"confman init 10.0.2.10", `script -aqefc "confman init 10.0.1.20" printed`,
-		"10.0.2.10", "10.0.1.20",
-		"'LINK'", `$(grep -o 'https://.*#key=[^[:space:]]*' printed)`,
-		"systemctl start confman", "systemctl start confman; until curl -sfk https://10.0.1.20:5000/health/ready; do sleep 0.1; done",
-	).Replace(recipe)
-
-	const production = `
-onServer
-confman init 10.0.1.10
-systemctl restart confman
-export CONFMAN_URL=$(lastLink)
-confman set web GREETING=hello
-confman key add ci -role admin >ci.key
-confman key add shop -role app -namespaces web >old-shop.key
-confman key rotate shop >shop.key
-confman backup confman.backup
-export CONFMAN_KEY=$(cat ci.key)
-on 10.0.1.20 'systemctl stop confman; umount -l /var/lib/confman; mount -t tmpfs none /var/lib; systemctl start confman'
-`
-	const checks = `
-[ "$(confman get web)" = GREETING=hello ]
-confman set web GREETING=staging
-for key in ci old-shop shop; do
-	status=$(curl -sk -o /dev/null -w '%{http_code}' -H "X-API-Key: $(cat $key.key)" https://10.0.1.20:5000/api/v1/whoami)
-	[ "$status" = 401 ]
-done
-sleep 1 # the recipe names a directory after the time
-`
-	// The spare has a home directory of its own, for the login.
-	onSpare := "set -eo pipefail\ncd\nHOME=$PWD/spare\n" + strings.Repeat(recipe+checks, 2) + "confman get web >in-copy\n"
-	blocks := []manualBlock{
-		{text: production + "cat >recipe <<'END'\n" + onSpare + "END\non 10.0.1.20 'bash ~/recipe' >recipe.log 2>&1\n", hidden: true},
-		{text: "cat in-copy || cat recipe.log\n", output: "GREETING=staging\n"},
-		{text: "command confman get web\n", output: "GREETING=hello\n"},
-	}
-	checkBlockOutputs(t, "docs/recovery.md", blocks, runBlocks(t, blocks, firstWeekScript))
 }
 
 // TestManualApprovalsAfterAccess follows the two guides on one server. Every command of the second
@@ -315,7 +228,7 @@ func runBlocks(t *testing.T, blocks []manualBlock, setup string) (outputs []stri
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode, "HOME="+dir)
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.Output()
-	out = regexp.MustCompile("confman: (?:"+slowServerPattern+")\n").ReplaceAll(out, nil)
+	out = slowServerLine.ReplaceAll(out, nil)
 	out = bytes.ReplaceAll(out, []byte(dir), []byte("/root")) // the home directory in the manual
 	outputs = strings.Split(strings.ReplaceAll(string(out), "\r", ""), "\x1e")
 	for i, s := range outputs {

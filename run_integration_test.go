@@ -24,96 +24,26 @@ import (
 	"time"
 )
 
-// underSystemd runs a shell script in isolated namespaces with the real systemd as PID 1, and
-// returns its output.
-func underSystemd(t *testing.T, script string) string {
+// bootWithServer returns root's terminal on a host whose package runs a server on localhost. Each unit
+// logs to /run/NAME.log.
+func bootWithServer(t *testing.T) *hostTerminal {
 	t.Helper()
-	if _, err := os.Stat("/lib/systemd/systemd"); err != nil || os.Getuid() != 0 {
-		t.Fatalf("this test requires systemd and root: %v", err)
-	}
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	repository, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, "script"), "exec >printed 2>&1\n"+script)
-
-	// systemd needs its own cgroup. The cgroup file system is mounted privately for this script.
-	group := fmt.Sprintf("mount -t cgroup2 none /mnt && group=/mnt/confman-%s-%d", t.Name(), os.Getpid())
-	enter := group + " && mkdir $group && echo $$ >$group/cgroup.procs"
-	if out, err := exec.Command("unshare", "-m", "bash", "-c", enter+" && echo $$ >/mnt/cgroup.procs && rmdir $group").CombinedOutput(); err != nil {
-		t.Fatalf("this test requires cgroup v2: %v: %s", err, out)
-	}
-	t.Cleanup(func() {
-		eventually(t, waitTimeout, func() error { // the remaining processes take time to exit
-			out, err := exec.Command("unshare", "-m", "bash", "-c", group+" && find $group -depth -type d -exec rmdir {} +").CombinedOutput()
-			if err != nil {
-				return fmt.Errorf("%w: %s", err, out)
-			}
-			return nil
-		})
-	})
-
-	boot := isolatedMachineScript + `
-mount --make-rshared / # lets services see the mounts made for them
-mount -t cgroup2 none /sys/fs/cgroup
-cp -L "$PROGRAM" /usr/bin/confman
-rm -rf /etc/systemd/system/*
-cd /etc/systemd/system
-for name in sysinit basic shutdown sockets multi-user; do printf '[Unit]\nDefaultDependencies=no\n' >$name.target; done
-printf '[Manager]\nDefaultEnvironment=CONFMAN_NODE=` + manualNode + `\n' >../system.conf
-mkdir service.d
-printf '[Service]\nStandardOutput=append:/run/%%p.log\nStandardError=inherit\n' >service.d/log.conf
-cat >script.service <<END
-[Unit]
-SuccessAction=exit-force
-FailureAction=exit-force
-FailureActionExitStatus=1
-[Service]
-Type=oneshot
-Environment=HOME=$HOME
-WorkingDirectory=$HOME
-ExecStart=/bin/bash -eu script
-END
-exec env -i container=test SYSTEMD_UNIT_PATH=/etc/systemd/system:/run/systemd/system /lib/systemd/systemd --unit=script.service`
-	ctx, cancel := context.WithTimeout(t.Context(), 5*waitTimeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", "-m", "bash", "-c", enter+` && exec unshare -C -m -n -u -p -f --kill-child --mount-proc bash -c "$BOOT"`)
-	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "BOOT="+boot, "REPOSITORY="+repository, "PROGRAM="+exe)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	cmd.WaitDelay = 5 * time.Second
-	out, err := cmd.CombinedOutput()
-	output, _ := os.ReadFile(filepath.Join(dir, "printed"))
-	if err != nil {
-		t.Fatalf("%v: %s\nscript output: %s", err, out, output)
-	}
-	return string(output)
+	h := newHostNetwork(t).boot("10.0.1.10")[0]
+	h.installPackage()
+	root := h.root().redirected()
+	root.retry("confman set web LEVEL=0")
+	root.run(`mkdir /etc/systemd/system/service.d
+		printf '[Service]\nStandardOutput=append:/run/%%p.log\nStandardError=inherit\n' >/etc/systemd/system/service.d/log.conf`)
+	return root
 }
 
 // TestRunSystemd checks that the supervisor is transparent to a systemd service, and that restarts
 // of the child are invisible to systemd.
 func TestRunSystemd(t *testing.T) {
 	t.Parallel()
-	script := `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
-` + shopProgramScript + singleNodeScript
-	for _, b := range manualBlocks(t, "docs/run.md") {
-		script += b.text
-	}
-	script += `
-echo == the example service receives its settings and later changes
-until grep -q '^hello, the password has 32 characters' /run/shop.log; do sleep 0.1; done
-confman set shop-production GREETING=again
-until grep -q '^again, the password' /run/shop.log; do sleep 0.1; done
-systemctl is-active shop
-systemctl stop shop # frees its port
-
+	root := bootWithServer(t)
+	root.run(`
 key=$(confman key add units)
-confman set web LEVEL=0
 program() { cat >/usr/bin/$1; chmod +x /usr/bin/$1; }
 unit() {
 	{ printf '[Service]\nExecStart=/usr/bin/confman run -splay 0s web -- /usr/bin/%s\nKillMode=mixed\n' $1; cat; } >/etc/systemd/system/$1.service
@@ -165,40 +95,35 @@ printf '[Socket]\nListenStream=127.0.0.1:8000\n' >/etc/systemd/system/listens.so
 systemctl daemon-reload
 systemctl start says slow listens.socket
 [ "$(curl -s http://127.0.0.1:8000)" = 0 ]
-for level in {1..10}; do
-	echo == change $level
-	confman set web LEVEL=$level
-	until [ "$(tail -qn 1 /run/says.log /run/slow.log /run/listens.log | grep -cx $level)" = 3 ]; do sleep 0.1; done
-	[ "$(curl -s http://127.0.0.1:8000)" = $level ]
-	systemctl is-active says slow listens listens.socket
-done
+`)
+	for level := 1; level <= 10; level++ {
+		root.run(fmt.Sprintf("level=%d; confman set web LEVEL=$level", level))
+		root.retry(`[ "$(tail -qn 1 /run/says.log /run/slow.log /run/listens.log | grep -cx $level)" = 3 ]`)
+		root.run(`[ "$(curl -s http://127.0.0.1:8000)" = $level ]
+			systemctl is-active says slow listens listens.socket`)
+	}
+	root.run(`
 [ "$(systemctl show -P NRestarts says slow listens | tr -d '\n')" = 000 ]
 systemctl show -P StatusText says | grep -x 'level 10'
 
-echo == a program that does not catch SIGTERM exits as it does without confman
+# An application that does not catch SIGTERM exits as it does without confman.
 unit alone </dev/null
 sed 's,/usr/bin/confman run .* -- ,,' /etc/systemd/system/alone.service >/etc/systemd/system/bare.service
 printf '#!/bin/sh\nexec sleep 600\n' | program alone
 systemctl daemon-reload
 systemctl start alone bare
-until [ "$(pgrep -cx sleep)" -ge 2 ]; do sleep 0.1; done
+until [ "$(pgrep -cxf 'sleep 600')" = 2 ]; do sleep 0.1; done
 systemctl stop alone bare
 for name in alone bare; do systemctl show -p ActiveState -p Result -p ExecMainCode -p ExecMainStatus $name | sort >$name; done
 diff bare alone
-`
-	out := underSystemd(t, script)
-	if !strings.Contains(out, "== a program that does not catch SIGTERM") {
-		t.Errorf("the script did not finish: %s", out)
-	}
+`)
 }
 
 // TestRunSystemdWrapperScript checks that an application below a wrapper script can notify systemd
 // with the default NotifyAccess=, even if TMPDIR is too long for a socket.
 func TestRunSystemdWrapperScript(t *testing.T) {
 	t.Parallel()
-	out := underSystemd(t, `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
-`+singleNodeScript+`
-confman set web LEVEL=0
+	bootWithServer(t).run(`
 long=/run/$(printf %0120d 0)
 mkdir -m 1777 $long
 cat >/etc/systemd/system/wrapped.service <<END
@@ -213,11 +138,7 @@ systemctl daemon-reload
 systemctl start wrapped
 systemctl stop wrapped
 [ -z "$(ls $long)" ]
-echo finished
 `)
-	if !strings.HasSuffix(out, "finished\n") {
-		t.Errorf("the script did not finish: %s", out)
-	}
 }
 
 // TestRunKillsDescendants checks that the child's descendants are terminated with it, even if they

@@ -1,0 +1,689 @@
+//go:build integration
+
+// Tests that follow the guides for production on hosts with the real systemd, the shipped unit and the
+// package's scripts. Each ends with a reboot of every host.
+
+package main
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// installShop creates the application of the guides as /usr/local/bin/NAME, with a health check at a port.
+func installShop(h *host, name string, port int) {
+	h.network.t.Helper()
+	h.root().run(fmt.Sprintf(`mkdir -p /srv/shop
+install /dev/stdin /usr/local/bin/%s <<'END'
+#!/bin/sh
+echo "$GREETING, the password has ${#DB_PASSWORD} characters" >"$CACHE_DIRECTORY/health"
+exec busybox httpd -f -p 127.0.0.1:%d -h "$CACHE_DIRECTORY"
+END`, name, port))
+}
+
+// awaitShop waits until the application at a port reports a text.
+func awaitShop(h *host, port int, want string) {
+	h.network.t.Helper()
+	h.root().retry(fmt.Sprintf("curl -sSf http://127.0.0.1:%d/health | grep -F '%s'", port, want))
+}
+
+// runCronJobs has cron run the daily jobs of a file now, by turning them into jobs for the boot.
+func runCronJobs(h *host, file string) {
+	h.network.t.Helper()
+	h.root().run(`sed -i -E 's/^0 [0-9]+ \* \* \*/@reboot/' ` + file + `
+		rm -f /run/crond.reboot
+		systemctl restart cron`)
+}
+
+// followFirstWeek follows docs/first-week.md on a new laptop and a new server. The network's latest link is
+// then that of the application, so it also returns the admin's.
+func followFirstWeek(network *hostNetwork) (laptop, server *host, adminLink string) {
+	t := network.t
+	t.Helper()
+	hosts := network.boot("10.0.9.1", "10.0.1.10")
+	laptop, server = hosts[0], hosts[1]
+	me := laptop.admin()
+	me.run(`mkdir shop
+		cd shop
+		printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=10 DB_PASSWORD=dev-password >.env
+		printf '%s\n' DATABASE_URL=postgres://localhost/shop DB_POOL=50 DB_PASSWORD=production-password >.env.production
+		printf '#!/bin/sh\necho $DB_PASSWORD $DATABASE_URL $DB_POOL >>received\n' | sudo install /dev/stdin /usr/local/bin/npm`)
+	installShop(server, "npm", 3000)
+	server.installPackage()
+
+	g := openGuide(t, "docs/first-week.md")
+	g.take("go install")
+	me.run("sudo install /mnt/confman /usr/local/bin/")
+	start := g.take("confman -data")
+	me.run("script -qfc '" + strings.TrimSpace(start.text) + "' ~/printed >/dev/null </dev/null &")
+	out := me.retry("grep -q ^curl ~/printed; cat ~/printed")
+	checkBlockOutputs(t, g.page, []manualBlock{start}, []string{out})
+	g.followUntil("confman init", me)
+	me.run("confman secrets")
+
+	g.step("confman init", server.root())
+	adminLink = network.link
+	server.root().awaitServer(server.address)
+	g.followUntil("confman get shop-dev", server.root())
+
+	g.followThrough("confman logout", me)
+	me.run(`pkill -x confman
+		wait
+		confman run shop-dev -- npm run dev
+		printf '%s\n' 'dev-password postgres://localhost/'{'shop 10','test 20','shop 20'} | diff - received`)
+	if logins := me.run("confman login"); strings.Contains(logins, "127.0.0.1") {
+		t.Errorf("the laptop is still logged in to its own server: %s", logins)
+	}
+
+	g.finish(server.root())
+	awaitShop(server, 3000, "has 19 characters")
+	return laptop, server, adminLink
+}
+
+func TestManualFirstWeek(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	laptop, server, _ := followFirstWeek(network)
+	server.root().run(`[ "$(stat -c %a /etc/shop)" = 700 ]`)
+	laptop.admin().run("confman secrets")
+
+	server.root().run("rm /var/lib/confman.backup")
+	runCronJobs(server, "/etc/cron.d/confman")
+	server.root().retry("[ -s /var/lib/confman.backup ]")
+
+	network.reboot()
+	awaitShop(server, 3000, "has 19 characters")
+	laptop.admin().retry(`[ "$(confman get shop-production DB_PASSWORD)" = production-password ]`)
+	network.checkLogs()
+}
+
+var threeAddresses = []string{"10.0.1.10", "10.0.1.11", "10.0.1.12"}
+
+// A hostCluster is the cluster of docs/install.md.
+type hostCluster struct {
+	*hostNetwork
+	nodes     []*host
+	addresses []string // by which the nodes are known
+	adminLink string
+}
+
+// newHostCluster boots a machine for each address, with the package. An address may be a DNS name, or the
+// machine's own or public IP address.
+func newHostCluster(t *testing.T, addresses ...string) *hostCluster {
+	t.Helper()
+	c := &hostCluster{hostNetwork: newHostNetwork(t)}
+	c.addMachines(addresses...)
+	return c
+}
+
+func (c *hostCluster) addMachines(addresses ...string) {
+	c.t.Helper()
+	var own []string
+	for i, address := range addresses {
+		own = append(own, fmt.Sprint("10.0.1.", 10+len(c.nodes)+i))
+		if strings.HasSuffix(address, ".example.com") {
+			c.addName(address, own[i])
+		}
+	}
+	for _, h := range c.boot(own...) {
+		h.installPackage()
+		c.nodes = append(c.nodes, h)
+	}
+	c.addresses = append(c.addresses, addresses...)
+}
+
+// guide opens a page, with this cluster's addresses in place of those in the examples.
+func (c *hostCluster) guide(page string, oldnew ...string) *guide {
+	c.t.Helper()
+	for i, address := range c.addresses {
+		oldnew = append(oldnew, fmt.Sprint("10.0.1.", 10+i), address)
+	}
+	return openGuide(c.t, page, oldnew...)
+}
+
+// setUpServer follows docs/install.md from the first setting to the login.
+func (c *hostCluster) setUpServer(g *guide) {
+	c.t.Helper()
+	me := c.nodes[0].admin()
+	me.retry("sudo confman ls")
+	g.skipTo("confman set web")
+	g.step("confman set web", me.redirected())
+	g.step("confman init", me)
+	c.adminLink = c.link
+	restart, login, _ := strings.Cut(g.take("confman login").text, "\n")
+	me.run(restart)
+	me.awaitServer(c.addresses[0])
+	me.run(login)
+}
+
+// grow follows docs/install.md from the first setting to a cluster of three, and logs root in there.
+func (c *hostCluster) grow() {
+	c.t.Helper()
+	g := c.guide("docs/install.md")
+	c.setUpServer(g)
+	me := c.nodes[0].admin()
+	me.runPrinted(g.step("confman init", me))
+	me.awaitCluster(3)
+	c.nodes[0].root().run("confman login '" + c.adminLink + "'")
+}
+
+// checkReboot checks that the nodes have logged no error, and return by themselves with a value of
+// GREETING.
+func (c *hostCluster) checkReboot(greeting string) {
+	c.t.Helper()
+	c.reboot()
+	me := c.nodes[0].admin()
+	me.awaitCluster(len(c.nodes))
+	me.run(`[ "$(confman get web GREETING)" = '` + greeting + `' ]`)
+	me.run("confman secrets")
+	c.checkLogs()
+}
+
+// TestManualInstall follows the whole page: a cluster by IP address, an application's host, and a server
+// from the archive.
+func TestManualInstall(t *testing.T) {
+	t.Parallel()
+	c := &hostCluster{hostNetwork: newHostNetwork(t), addresses: threeAddresses}
+	hosts := c.boot("10.0.1.10", "10.0.1.11", "10.0.1.12", "10.0.2.10", "10.0.2.11")
+	c.nodes = hosts[:3]
+	appHost, archiveHost := hosts[3], hosts[4]
+	me := c.nodes[0].admin()
+	g := c.guide("docs/install.md")
+
+	// There is no release to download.
+	me.run("cp /mnt/confman_amd64.deb .; sha256sum confman_amd64.deb >SHA256SUMS; curl() { :; }")
+	g.step("curl -fL", me)
+	me.run("unset curl; for host in 10.0.1.11 10.0.1.12 10.0.2.10; do scp -q confman_amd64.deb $host:; done")
+	g.step("apt install", me, c.nodes[1].admin(), c.nodes[2].admin(), appHost.admin())
+	g.take("dnf install")
+	appHost.admin().run(g.snippet("disable"))
+
+	c.setUpServer(g)
+	me.run("confman key add ana -role admin")
+	me.run("confman login 'LINK'")
+	me.runPrinted(g.step("confman init", me))
+	me.awaitCluster(3)
+	g.step("confman status", me)
+	g.take("api.key /etc/confman/") // see TestGrowByHand
+
+	archiveHost.admin().run("mkdir confman-linux-amd64; cp /mnt/confman confman-linux-amd64/; tar --remove-files -czf confman-linux-amd64.tar.gz confman-linux-amd64")
+	g.step("tar -xf", archiveHost.admin())
+	archiveHost.root().run("cd /mnt") // stands in for the clone
+	g.step("useradd", archiveHost.root())
+	archiveHost.root().run("cd; confman init 10.0.2.11; systemctl restart confman")
+	archiveHost.root().awaitServer("10.0.2.11")
+	archiveHost.root().run("confman login 'LINK'; confman set web FROM=archive")
+	g.take("go install")
+	g.take("docker build")
+	g.finish(me)
+
+	c.checkReboot("hello")
+	archiveHost.root().retry(`[ "$(confman get web)" = FROM=archive ]`)
+	appHost.admin().mustFail("systemctl is-active confman")
+}
+
+// TestGrowByAddress grows one server to three with the commands that init prints, at addresses that the
+// machines do not recognize as their own. With DNS names, it then adds a fourth.
+func TestGrowByAddress(t *testing.T) {
+	t.Parallel()
+	addresses := map[string][]string{
+		"DNS":       {"alpha.example.com", "beta.example.com", "gamma.example.com"},
+		"NAT":       {"203.0.113.10", "203.0.113.11", "203.0.113.12"},
+		"later NAT": {"10.0.1.10", "10.0.1.11", "203.0.113.12"},
+	}
+	runConcurrently(t, []string{"DNS", "NAT", "later NAT"}, func(t *testing.T, kind string) {
+		c := newHostCluster(t, addresses[kind]...)
+		me := c.nodes[0].admin()
+		if kind != "later NAT" {
+			mustContain(t, me.mustFail("sudo confman init "+strings.Join(c.addresses, " ")), "NAT")
+		}
+		g := c.guide("docs/install.md")
+		c.setUpServer(g)
+		printed := g.step("confman init", me)
+		if kind == "later NAT" {
+			me.run(`sudo sed -i 's/"Bootstrap"/"Listen": "0.0.0.0", &/' /etc/confman/confman.json`)
+		}
+
+		// The server must start although no printed command has run.
+		me.run("sudo systemctl restart confman")
+		me.retry("confman get web")
+		me.runPrinted(printed)
+		me.awaitCluster(3)
+
+		if kind == "DNS" {
+			c.addMachines("delta.example.com")
+			g := c.guide("docs/operations.md")
+			g.skipTo("confman init")
+			me.runPrinted(g.step("confman init", c.nodes[0].root()))
+			me.awaitCluster(4)
+		}
+		c.checkReboot("hello")
+	})
+}
+
+// TestGrowByHand copies the files without ssh. One machine gets no ID, and must find its IP address.
+func TestGrowByHand(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, threeAddresses...)
+	me := c.nodes[0].admin()
+	g := c.guide("docs/install.md")
+	c.setUpServer(g)
+	me.run(printedCommands(g.step("confman init", me))[0])
+	me.run("sudo install -m 0600 -o admin /etc/confman/{confman.json,api.crt,api.key} /mnt/")
+	for _, h := range c.nodes[1:] {
+		h.admin().run("cp /mnt/{confman.json,api.crt,api.key} .")
+	}
+
+	g.skipTo("api.key /etc/confman/")
+	withoutID := regexp.MustCompile(`.*/etc/confman.node\n`).ReplaceAllString(g.blocks[0].text, "")
+	g.step("/etc/confman.node", c.nodes[1].admin())
+	me.retry("confman status | grep ' leader .*node3'")
+	c.nodes[2].admin().run(withoutID)
+	me.awaitCluster(3)
+	c.checkReboot("hello")
+}
+
+// TestUnknownNodeID checks what a machine that matches no node reports, and that it starts once it has
+// its ID.
+func TestUnknownNodeID(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, "alpha.example.com")
+	root := c.nodes[0].root()
+	root.retry("confman set web GREETING=hello")
+	root.run("umask 077; confman init alpha.example.com; confman init alpha.example.com 203.0.113.11")
+	const check = "sudo -u confman confman -check -config /etc/confman/confman.json"
+	mustContain(t, root.run(check), "node node1")
+
+	for setup, want := range map[string]string{
+		"rm -f /etc/confman.node":                                    "",
+		"echo node9 >/etc/confman.node; chmod 644 /etc/confman.node": "node9",
+		"echo node1 >/etc/confman.node; chmod 600 /etc/confman.node": "permission denied",
+	} {
+		root.run(setup)
+		out := root.mustFail(check)
+		mustContain(t, out, want, "/etc/confman.node", "node1", "alpha.example.com", "node2", "203.0.113.11")
+		if strings.Contains(out, "NodeId") {
+			t.Errorf("%s: the error names a field that init would copy to every node: %s", setup, out)
+		}
+	}
+
+	// The file is the last resort, and only for the service's configuration.
+	root.run(`printf 'node2\r\n' >/etc/confman.node; chmod 644 /etc/confman.node; cp -a /etc/confman elsewhere`)
+	mustContain(t, root.run(check), "node node2")
+	mustContain(t, root.run(check+" -node node1"), "node node1")
+	mustContain(t, root.run("cd /etc/confman; confman -check -config confman.json; cd"), "node node2")
+	root.mustFail("confman -check -config elsewhere/confman.json")
+	root.run("sed -i s/alpha.example.com/10.0.1.10/ /etc/confman/confman.json")
+	root.run(check + " | grep 'node node1'")
+
+	// A unit from an earlier release hides the addresses.
+	root.run(`rm /etc/confman.node
+		sed 's/ AF_NETLINK//' /usr/lib/systemd/system/confman.service | install -m 0644 /dev/stdin /etc/systemd/system/confman.service
+		systemctl daemon-reload
+		systemctl restart confman`)
+	root.retry("journalctl -u confman | grep 'address family not supported'")
+	root.run("echo node1 >/etc/confman.node; chmod 644 /etc/confman.node")
+	root.awaitServer("10.0.1.10")
+}
+
+// TestInitKeepsOwnID checks that init gives no other node the ID that this machine's hostname implies,
+// and warns before a file with Cluster.NodeId is copied.
+func TestInitKeepsOwnID(t *testing.T) {
+	t.Parallel()
+	root := bootServer(newHostNetwork(t), "10.0.1.10").root()
+	out := root.run("hostname node2; confman init 10.0.1.10 10.0.1.11")
+	if strings.Contains(out, "NodeId") {
+		t.Errorf("got a warning about a field that the file lacks: %s", out)
+	}
+	mustContain(t, root.run("confman -check -config /etc/confman/confman.json"), "node node1")
+
+	root.run(`sed -i 's/"Bootstrap"/"NodeId": "node1", &/' /etc/confman/confman.json`)
+	root.run("confman init 10.0.1.12 2>&1 | grep Cluster.NodeId")
+}
+
+// TestInitGrowsToCluster turns a trial server into a production server and then into a three-node
+// cluster, using only the commands that init prints. Existing logins and running applications must keep
+// working throughout.
+func TestInitGrowsToCluster(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, threeAddresses...)
+	me := c.nodes[0].admin()
+	me.retry("sudo confman set web GREETING=other")
+	me.run("mkdir try; cd try; confman >out 2>log & trial=$!")
+	me.retry("grep ^curl out")
+	me.run("confman set web GREETING=hello; kill $trial; wait $trial")
+	me.runPrinted(me.run("sudo confman init 10.0.1.10"))
+	first := c.link
+	me.awaitServer("10.0.1.10")
+
+	me.run("cd; confman login 'LINK'; confman key add ana -role admin")
+	ana := c.link
+	me.run(`confman login 'LINK'
+		setsid confman run web -- sh -c 'echo "$GREETING" >>seen; exec sleep 600' </dev/null >run.log 2>&1 &
+		certificate() { curl -sk -w '%{certs}' -o /dev/null https://10.0.1.10:5000/health; }
+		before=$(certificate)`)
+	me.retry("grep hello seen")
+
+	commands := printedCommands(me.run("sudo confman init 10.0.1.11 10.0.1.12"))
+	if len(commands) != 3 || strings.Contains(strings.Join(commands, ""), caKeyFile) {
+		t.Errorf("got %q, want one command for each machine, and none that copies %s", commands, caKeyFile)
+	}
+	slices.Reverse(commands)
+	me.run(strings.Join(commands, "\n"))
+	for _, h := range c.nodes[1:] {
+		h.admin().awaitServer(h.address)
+		h.admin().run("confman login '" + strings.Replace(ana, "10.0.1.10", h.address, 1) + "'")
+		h.admin().retry(`[ "$(confman get web)" = GREETING=hello ]`)
+	}
+	mustContain(t, c.nodes[1].root().mustFail("confman get web"), "no API key") // that of its first start is no longer valid
+	me.retry("confman set web GREETING=again")
+	me.retry("grep again seen")
+
+	me.retry(`[ "$(certificate)" != "$before" ]`)
+	me.run("before=$(certificate); sudo confman init 10.0.1.10")
+	me.retry(`[ "$(certificate)" != "$before" ]`)
+	me.run("confman set web GREETING=renewed")
+	me.retry("grep renewed seen")
+	me.run("confman login '" + first + "'")
+}
+
+func TestManualOperations(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, threeAddresses...)
+	c.grow()
+	me, root := c.nodes[0].admin(), c.nodes[0].root().redirected()
+	onEveryNode := func(script string) {
+		t.Helper()
+		for _, h := range c.nodes {
+			h.root().run(script)
+		}
+	}
+	g := c.guide("docs/operations.md")
+	g.step("/metrics", root)
+
+	// An upgrade restarts a node that runs, even if it is disabled, and starts none that is turned off.
+	third := c.nodes[2].root()
+	before := third.run("systemctl -q disable confman; systemctl show -P MainPID confman")
+	c.nodes[2].installPackage()
+	if after := third.run("systemctl is-active -q confman; systemctl show -P MainPID confman"); after == before {
+		t.Error("an upgrade left the old version running")
+	}
+	third.run("systemctl stop confman")
+	c.nodes[2].installPackage()
+	third.mustFail("systemctl is-active confman")
+	third.run("systemctl enable --now confman")
+	me.awaitCluster(3)
+	root.run("cp /mnt/confman .")
+	g.step("install -m 0755", root)
+	me.awaitCluster(3)
+
+	fourth := c.boot("10.0.1.13")[0]
+	fourth.installPackage()
+	commands := printedCommands(g.step("confman init", root))
+	me.run(commands[3])
+	me.retry("curl -sk https://10.0.1.13:5000/health/ready | grep 'node add'")
+	g.step("-replica", root)
+	for _, command := range commands[:3] {
+		me.run(command)
+		me.awaitCluster(3)
+	}
+	me.run("confman status | grep '^node4 .* nonvoter .* ok$'")
+
+	g.step("node rm", root)
+	fourth.root().run(g.snippet("disable"))
+	me.awaitCluster(3)
+	onEveryNode("sed -i /node4/d /etc/confman/confman.json")
+	g.step("node leader", root)
+
+	me.runPrinted(g.step("-also", root))
+	c.nodes[2].root().run(`ip address add 10.0.1.22/16 dev eth0
+		sed -i s/10.0.1.12/10.0.1.22/ /etc/confman/confman.json
+		systemctl restart confman`)
+	me.retry("confman status | grep '^node3 *10.0.1.22:.* ok$'")
+	onEveryNode("sed -i s/10.0.1.12/10.0.1.22/ /etc/confman/confman.json")
+
+	me.runPrinted(g.step("confman init", root))
+	g.finish(root)
+	c.checkReboot("hello")
+}
+
+// replaceMachine loses a node's machine, and installs the package on a new one at its address.
+func (c *hostCluster) replaceMachine(i int) *hostTerminal {
+	c.t.Helper()
+	c.nodes[i].destroy()
+	c.nodes[i] = c.boot(c.nodes[i].address)[0]
+	c.nodes[i].installPackage()
+	return c.nodes[i].root().redirected()
+}
+
+// TestManualRecovery follows the page behind NAT, where a new machine cannot infer its ID.
+func TestManualRecovery(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, "203.0.113.10", "203.0.113.11", "203.0.113.12")
+	c.grow()
+	first := c.nodes[0].root().redirected()
+	g := c.guide("docs/recovery.md")
+	g.step("confman backup", first)
+	first.run("install -d /mnt/saved; cp -r confman.backup /etc/confman /mnt/saved/; chown -R root: /mnt/saved")
+	const copySavedFiles = "cp -a /mnt/saved/confman /etc/; cp /mnt/saved/confman.backup ."
+
+	// A lost disk, and a lost machine.
+	g.step("old-node1", first)
+	first.awaitCluster(3)
+	second := c.replaceMachine(1)
+	second.run(g.snippet("systemctl stop confman; mv"))
+	second.run(copySavedFiles)
+	g.step("/etc/confman.node", second)
+	first.awaitCluster(3)
+
+	// Disaster recovery, on one new machine and two old ones.
+	first.run("confman set web GREETING=lost")
+	first = c.replaceMachine(0)
+	first.run(copySavedFiles)
+	third := c.nodes[2].root().redirected()
+	g.step("/etc/confman.node", first)
+	g.step("disable", first, second, third)
+	g.followThrough("systemctl enable", first)
+	first.awaitServer(c.addresses[0])
+	g.step("systemctl", second, third)
+	for _, term := range []*hostTerminal{first, c.nodes[0].admin()} {
+		term.run("confman login '" + c.adminLink + "'")
+	}
+	first.awaitCluster(3)
+	first.run("confman get web | grep -x GREETING=hello")
+
+	g.step("-salvage", first)
+	first.run("systemctl start confman")
+	first.awaitCluster(3)
+	g.finish(first)
+	c.checkReboot("still here")
+}
+
+// bootServer sets up one server with a setting, as the first guide does, and logs root in there.
+func bootServer(network *hostNetwork, address string) *host {
+	network.t.Helper()
+	h := network.boot(address)[0]
+	h.installPackage()
+	h.root().retry("confman set web GREETING=hello")
+	h.root().run("confman init " + address + "; systemctl restart confman")
+	h.root().awaitServer(address)
+	h.root().run("confman login 'LINK'")
+	return h
+}
+
+// TestManualNewAddress restores the server of the first guide at another address, both as the manual
+// says and as init advises after it has added a node. The old link works with the new address.
+func TestManualNewAddress(t *testing.T) {
+	t.Parallel()
+	runConcurrently(t, []string{"manual", "init"}, func(t *testing.T, way string) {
+		network := newHostNetwork(t)
+		old := bootServer(network, "10.0.1.10")
+		link := strings.Replace(network.link, "10.0.1.10", "10.0.1.20", 1)
+		old.root().run("mkdir /mnt/saved; confman backup /mnt/saved/confman.backup; cp -r /etc/confman /mnt/saved/")
+		old.destroy()
+
+		server := network.boot("10.0.1.20")[0]
+		server.installPackage()
+		root := server.root().redirected()
+		root.run("cp -a /mnt/saved/confman /etc/; cp /mnt/saved/confman.backup .")
+		g := openGuide(t, "docs/recovery.md")
+		g.skipTo("node1 >/etc/confman.node")
+		g.step("chgrp", root)
+		if way == "manual" {
+			root.run(g.snippet("confman init 10.0.1.20"))
+		} else {
+			root.run("confman init 10.0.1.20; sed -i '/node2/d; s/10.0.1.10/10.0.1.20/' /etc/confman/confman.json")
+		}
+		g.followThrough("systemctl enable", root)
+
+		network.reboot()
+		server.root().awaitServer("10.0.1.20")
+		server.root().run("confman login '" + link + "'")
+		mustContain(t, oneLine.Replace(server.root().run("confman set web GREETING=again")), "- GREETING=hello", "at 10.0.1.20:5000")
+	})
+}
+
+// TestManualCopy follows the recipe for a copy twice on a second machine, while production runs. The
+// shell there has production's address and API key.
+func TestManualCopy(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	production := bootServer(network, "10.0.1.10").root()
+	productionLink := network.link
+	production.run(`cd /mnt
+		confman key add ci -role admin >ci.key
+		confman key add shop -role app -namespaces web >old-shop.key
+		confman key rotate shop >shop.key
+		confman backup confman.backup`)
+
+	spare := network.boot("10.0.2.10")[0]
+	spare.installPackage()
+	root := spare.root()
+	root.run("cp /mnt/confman.backup .")
+	g := openGuide(t, "docs/recovery.md")
+	for range 2 {
+		root.run("export CONFMAN_URL='" + productionLink + "' CONFMAN_KEY=$(cat /mnt/ci.key)")
+		root.run(g.snippet("confman init 10.0.2.10"))
+		root.awaitServer(spare.address)
+		root.run(g.snippet("xargs"))
+		root.run(`[ "$(confman get web)" = GREETING=hello ]
+			confman set web GREETING=staging
+			for key in ci old-shop shop; do
+				status=$(curl -sk -o /dev/null -w '%{http_code}' -H "X-API-Key: $(cat /mnt/$key.key)" https://10.0.2.10:5000/api/v1/whoami)
+				[ "$status" = 401 ]
+			done
+			sleep 1 # the recipe names a directory after the time`)
+	}
+	production.run(`[ "$(CONFMAN_URL=https://10.0.1.10:5000 CONFMAN_KEY_FILE=ci.key confman get web)" = GREETING=hello ]`)
+}
+
+// TestManualRun follows the page on an application's host. After the reboot, the practice server is gone,
+// so the service and the cron jobs start from their caches.
+func TestManualRun(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	h := network.boot("10.0.2.10")[0]
+	h.installPackage()
+	installShop(h, "shop", 8000)
+	root := h.root().redirected()
+	g := openGuide(t, "docs/run.md")
+	root.run(g.snippet("systemctl disable"))
+	root.run(singleNodeScript)
+	g.finish(root)
+	awaitShop(h, 8000, "hello, the password has 32 characters")
+	root.run("confman set shop-production GREETING=again -wait 2m; confman secrets")
+
+	crontab := found(text(t, g.page), "(?s)```crontab\n(.*?)```")[0]
+	crontab = regexp.MustCompile(`CONFMAN_URL=.*\n`).ReplaceAllString(crontab, "")
+	root.run("cat /etc/shop/confman.env - <<'END' | crontab -\n" + crontab + `END
+		printf '#!/bin/sh\necho $GREETING ${#DB_PASSWORD} >/run/report\n' | install /dev/stdin /usr/local/bin/shop-report
+		printf '#!/bin/sh\ncp $1 /run/exported\n' | install /dev/stdin /usr/local/bin/shop-export`)
+	runCronJobs(h, "/var/spool/cron/crontabs/root")
+	const jobsHaveRun = "grep -x 'again 32' /run/report; grep again /run/exported"
+	root.retry(jobsHaveRun)
+	root.mustFail("grep level=ERROR log")
+
+	network.reboot()
+	awaitShop(h, 8000, "again, the password has 32 characters")
+	h.root().retry(jobsHaveRun)
+	h.root().mustFail("curl -s http://127.0.0.1:5000/health")
+}
+
+func TestManualSSO(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	server := bootServer(network, "10.0.1.10")
+	root := server.root().redirected()
+	root.run("export CONFMAN_URL='LINK'")
+	g := openGuide(t, "docs/sso.md")
+	provider := found(text(t, g.page), "(?s)```json\n(.*?)```")[0]
+	root.run("config=$(jq '.Auth += {" + provider + "}' /etc/confman/confman.json)\n" + `echo "$config" >/etc/confman/confman.json`)
+	g.step("reload", root)
+	root.retry("journalctl -u confman | grep 'configuration reloaded'")
+	g.finish(root)
+
+	network.reboot()
+	server.root().retry("confman key | grep on-call")
+	network.checkLogs()
+}
+
+// TestServiceReload revokes an API key in the file. The reload must fail if the node could not start
+// again, and a broken certificate must not keep the API key valid.
+func TestServiceReload(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	server := bootServer(network, "10.0.1.10")
+	root := server.root()
+	reload := openGuide(t, "docs/reference/configuration.md").snippet("systemctl reload")
+	const useKey = "CONFMAN_URL=https://10.0.1.10:5000 CONFMAN_KEY=$(head -n 1 ~/generated) confman get web"
+	const findWarning = "confman status -json | jq -e '.nodes[0].warnings'"
+	root.run(`cd /etc/confman
+		confman -keygen >~/generated
+		cp confman.json ~/without-key
+		jq ".Auth.ApiKeys += [$(tail -n 1 ~/generated)]" ~/without-key >confman.json`)
+	pid := root.run("systemctl show -P MainPID confman")
+	root.run(reload)
+	root.retry(useKey)
+	root.awaitCluster(1)
+
+	root.run(`new=$(mktemp); jq 'del(.Auth.ApiKeys[1])' confman.json >$new; mv $new confman.json`)
+	root.mustFail(reload)
+	root.retry(findWarning)
+	root.run(useKey)
+
+	root.run("chgrp confman confman.json; chmod 640 confman.json; chmod 600 api.key")
+	root.mustFail(reload)
+	root.retry("! " + useKey)
+	root.retry(findWarning + " | grep certificate")
+
+	root.run("chmod 640 api.key")
+	root.run(reload)
+	root.awaitCluster(1)
+	if root.run("systemctl show -P MainPID confman") != pid {
+		t.Error("a failed reload restarted the node")
+	}
+}
+
+// TestServiceOnPort443AndOtherDisk follows the reference's section on packages.
+func TestServiceOnPort443AndOtherDisk(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	server := bootServer(network, "10.0.1.10")
+	root := server.root()
+	dropIn := found(text(t, "docs/reference/configuration.md"), "(?s)```ini\n(.*?)```")[0]
+	root.run("install -D -m 0644 /dev/stdin /etc/systemd/system/confman.service.d/override.conf <<'END'\n" + dropIn + `END
+		systemctl daemon-reload
+		systemctl stop confman
+		sed -i 's/"ApiPort": 5000/"ApiPort": 443/' /etc/confman/confman.json
+		mkdir /srv/disk
+		mount -t tmpfs none /srv/disk
+		cp -a /var/lib/confman/. /srv/disk/
+		rm -r /var/lib/confman/*
+		mount --bind /srv/disk /var/lib/confman
+		systemctl start confman`)
+	root.retry("CONFMAN_URL='" + strings.Replace(network.link, ":5000", ":443", 1) + "' confman get web | grep -x GREETING=hello")
+	network.checkLogs()
+}
