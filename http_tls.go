@@ -8,7 +8,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"math"
 	"os"
@@ -139,26 +138,6 @@ func (c *certReloader) warnings(address string) (all []string) {
 		all = append(all, "cannot use its certificate files; see its log before you restart it")
 	}
 	return all
-}
-
-// checkKeyPair returns an error if a node could not load its certificate. It only warns if neither file
-// exists, as when a pipeline checks the configuration file alone.
-func checkKeyPair(cfg *config) error {
-	if cfg.Tls.Cert == "" {
-		return nil
-	}
-	isAbsent := func(name string) bool {
-		_, err := os.Lstat(name)
-		return errors.Is(err, fs.ErrNotExist)
-	}
-	if isAbsent(cfg.Tls.Cert) && isAbsent(cfg.Tls.Key) {
-		warnf("%s and %s do not exist here, and a node cannot start without them", cfg.Tls.Cert, cfg.Tls.Key)
-		return nil
-	}
-	if _, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key); err != nil {
-		return usageErrorf("%s: %v", cfg.file, err)
-	}
-	return nil
 }
 
 // certificateProblems returns the reasons why clients would reject this node's certificate. It

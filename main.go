@@ -35,6 +35,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
@@ -174,6 +175,26 @@ func parseServerArgs(args []string) (*config, error) {
 		c.restorePorts()
 	}
 	return c, nil
+}
+
+// checkKeyPair returns an error if a node could not load its certificate. It only warns if neither file
+// exists, as when a pipeline checks the configuration file alone.
+func checkKeyPair(cfg *config) error {
+	if cfg.Tls.Cert == "" {
+		return nil
+	}
+	isAbsent := func(name string) bool {
+		_, err := os.Lstat(name)
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	if isAbsent(cfg.Tls.Cert) && isAbsent(cfg.Tls.Key) {
+		warnf("%s and %s do not exist here, and a node cannot start without them", cfg.Tls.Cert, cfg.Tls.Key)
+		return nil
+	}
+	if _, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key); err != nil {
+		return usageErrorf("%s: %v", cfg.file, err)
+	}
+	return nil
 }
 
 // printCheck implements -check for a configuration that has loaded without errors.
