@@ -106,7 +106,7 @@ func ensurePrivateKey() (publicKeys []string, err error) {
 		return nil, err
 	}
 	if created != "" {
-		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
+		warnf("your private key is in %s; copy it to a safe place, because secrets cannot be recovered without it", created)
 	}
 	return ownPublicKeys()
 }

@@ -29,8 +29,11 @@ type backupHeader struct {
 	sum      string
 }
 
+// backupMagic starts a backup of any format version.
+const backupMagic = "confman-backup "
+
 // Scripts in the manual parse this line, so its wording is stable.
-const backupHeaderFormat = "confman-backup 1 revision=%d hash=%s size=%d sha256=%s\n"
+const backupHeaderFormat = backupMagic + "1 revision=%d hash=%s size=%d sha256=%s\n"
 
 func (h *backupHeader) line() string {
 	return fmt.Sprintf(backupHeaderFormat, h.revision, h.hash, h.size, h.sum)

@@ -20,6 +20,7 @@ import (
 	"strings"
 	"testing"
 
+	"filippo.io/age"
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 )
@@ -461,6 +462,77 @@ func TestBackupKeepsNewerFile(t *testing.T) {
 
 	s.writeText("daily", good[:len(good)-1]) // cannot be restored
 	s.wantExit(0, "", "backup daily", "revision 0")
+}
+
+// TestBackupKeepsPrivateKey checks that backup refuses to replace a private key, and nothing else.
+func TestBackupKeepsPrivateKey(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	s.newAgeKey("age.key")
+	ageKey := text(t, filepath.Join(s.dir, "age.key"))
+	certFile, keyFile := writeCertificate(t, t.TempDir(), 1)
+	cert, pemKey := text(t, certFile), text(t, keyFile)
+	postQuantum, err := age.GenerateHybridIdentity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(s.dir, "file")
+
+	for name, content := range map[string]string{
+		"age":          ageKey,
+		"post-quantum": postQuantum.String(),
+		"variable":     "CONFMAN_AGE_KEY=" + newIdentity(t).String() + "\n",
+		"UTF-16":       "\xff\xfe" + strings.Join(strings.Split(ageKey, ""), "\x00") + "\x00",
+		"PEM":          pemKey,
+		"OpenSSH":      "-----BEGIN OPENSSH PRIVATE KEY-----\r\nAAAA\r\n-----END OPENSSH PRIVATE KEY-----\r\n",
+		"after a CA":   strings.Repeat(cert, 300) + pemKey,
+	} {
+		writeFile(t, file, content)
+		s.mustFail(1, "private key", "backup", "file")
+		if text(t, file) != content || len(globIn(s.dir, ".file*")) > 0 {
+			t.Errorf("%s: the private key has changed, or the download remains", name)
+		}
+	}
+	if err := os.Symlink("age.key", filepath.Join(s.dir, "link")); err != nil {
+		t.Fatal(err)
+	}
+	s.mustFail(1, "private key", "backup", "link")
+
+	n.put(t, "app", "AGE", ageKey)
+	n.put(t, "app", "PEM", pemKey)
+	backup := text(t, n.backup(t, "").file)
+	if !strings.Contains(backup, "AGE-SECRET-KEY-") || !strings.Contains(backup, "PRIVATE KEY-----") {
+		t.Fatal("the backup does not show the private keys")
+	}
+	var encrypted strings.Builder
+	w, err := age.Encrypt(&encrypted, postQuantum.Recipient())
+	if err != nil {
+		t.Fatal(err)
+	}
+	io.WriteString(w, backup)
+	w.Close()
+	armored, err := encryptSecret([]age.Recipient{postQuantum.Recipient()}, "app", "", backup)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.put(t, "app", "k", "later")
+	for name, content := range map[string]string{
+		"backup":           backup,
+		"truncated backup": backup[:len(backup)-1],
+		"newer format":     strings.Replace(backup, "backup 1", "backup 2", 1),
+		"encrypted":        encrypted.String(),
+		"armored":          armored,
+		"empty":            "",
+		"certificate":      cert,
+		"notes":            "A private key starts with AGE-SECRET-KEY-1.\nAGE-SECRET-KEY-...\n",
+	} {
+		writeFile(t, file, content)
+		s.wantExit(0, "", "backup file")
+		if text(t, file) == content {
+			t.Errorf("%s: the file was not replaced", name)
+		}
+	}
 }
 
 // TestBackupTruncatedDownload checks that the previous backup survives a download that ends early,
