@@ -15,6 +15,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -214,6 +215,97 @@ func TestRestoreErrors(t *testing.T) {
 	wantError("node is running", good, n.data, "in use by process", fmt.Sprint(n.cmd.Process.Pid))
 	if e := n.get(t, "app", "k99"); e.Value != "the value of a key" || e.Revision != 100 {
 		t.Errorf("restored key: got %+v, want the original at revision 100", e)
+	}
+}
+
+// TestRestoreKeepsData repeats a restore that has failed. It must never delete data that the operator
+// has put back, and no leftover either until it has verified the backup.
+func TestRestoreKeepsData(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "app", "k", "in the backup")
+	good := n.backup(t, "").file
+	want := n.put(t, "app", "k", "only in the old data")
+	c.stop()
+	old := filepath.Join(t.TempDir(), "old")
+	if err := os.Rename(n.data, old); err != nil {
+		t.Fatal(err)
+	}
+
+	truncated := filepath.Join(t.TempDir(), "truncated")
+	writeFile(t, truncated, text(t, good)[:1000])
+	mislabelled := filepath.Join(t.TempDir(), "mislabelled") // its checksum is correct
+	writeFile(t, mislabelled, strings.Replace(text(t, good), "revision=", "revision=9", 1))
+	marker := filepath.Join(n.data, restoreMarker)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	run := func(wantCode int, phrase string, args ...string) {
+		t.Helper()
+		code, out, log := runNode(t, c.dir, slices.Concat(n.args, args)...)
+		if code != wantCode || !strings.Contains(out+log, phrase) {
+			t.Fatalf("%q: got status %d, %s%s; want %d and %q", args, code, out, log, wantCode, phrase)
+		}
+	}
+	wantKept := func(file, phrase string) {
+		t.Helper()
+		describe := func() string {
+			return describeTree(t, filepath.Join(n.data, "raft.db")) + describeTree(t, filepath.Join(n.data, "snapshots"))
+		}
+		before := describe()
+		run(1, phrase, "-restore", file)
+		if describe() != before {
+			t.Fatalf("-restore %s changed the data", file)
+		}
+	}
+	putBack := func() {
+		t.Helper()
+		must(exec.Command("cp", "-Rp", old+"/.", n.data).Run())
+	}
+
+	// A node can rebuild state.db, so the other files are data too.
+	for _, bad := range []string{truncated, mislabelled} {
+		run(1, bad, "-restore", bad)
+		putBack()
+		must(os.Remove(filepath.Join(n.data, "state.db")))
+		wantKept(bad, "not empty")
+		wantKept(good, "not empty")
+		must(os.RemoveAll(n.data))
+	}
+
+	// An empty marker is that of a restore which was killed while writing, or of an earlier release.
+	run(0, "restored", "-restore", good)
+	writeFile(t, marker, "")
+	wantKept(truncated, "corrupt")
+	wantKept(mislabelled, "header specifies")
+	run(1, marker)
+	run(0, "restored", "-restore", good)
+	if snapshots := globIn(n.data, "snapshots/*"); len(snapshots) != 1 || fileExists(marker) {
+		t.Errorf("got the snapshots %q, and a marker: %t; want one and no marker", snapshots, fileExists(marker))
+	}
+	must(os.RemoveAll(n.data))
+
+	// This one was killed while it read the backup.
+	run(1, "corrupt", "-restore", truncated)
+	writeFile(t, filepath.Join(n.data, "state.db"+restoreSuffix), "half")
+	run(0, "restored", "-restore", good)
+	must(os.RemoveAll(n.data))
+
+	// Whatever the marker holds, the node starts with its old data once the marker is gone.
+	run(1, "corrupt", "-restore", truncated)
+	putBack()
+	wantKept(good, "not empty")
+	writeFile(t, marker, "")
+	wantKept(good, "not empty")
+	run(1, marker)
+	must(os.Remove(marker))
+	c.start()
+	if got := n.get(t, "app", "k"); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
