@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 	"testing"
 
 	"filippo.io/age"
+	"filippo.io/age/armor"
 	"github.com/go-json-experiment/json"
 )
 
@@ -376,6 +378,52 @@ func TestUnshareDuringRestore(t *testing.T) {
 	s.wantExit(1, "", "unshare -y * ana", "ana may still decrypt K")
 }
 
+// TestDecryptAmongMany checks that secrets -decrypt reads each namespace once, and trusts no label.
+func TestDecryptAmongMany(t *testing.T) {
+	t.Parallel()
+	spare := newIdentity(t)
+	n := startCluster(t, 1).leader()
+	namespaces := []string{"a", "a-b", "a.b", "b"}
+	for _, ns := range namespaces {
+		secret := mustEncrypt(t, []age.Recipient{spare.Recipient()}, label{ns: ns})
+		var fields []string
+		for i := range 250 {
+			fields = append(fields, fmt.Sprintf(`"S%d":%q`, i, secret))
+		}
+		n.patch(t, ns, "{"+strings.Join(fields, ",")+"}")
+	}
+	proxy, log := newLoggingProxy(t, n, func(*http.Request) {})
+	s := newShell(t, adminKey, proxy)
+	s.env = append(s.env, "CONFMAN_AGE_KEY="+spare.String())
+	s.wantExit(0, "", "secrets -decrypt", "1000 of 1000")
+	if requests := log.take(); strings.Count(requests, "/api/v1/config/") != len(namespaces) {
+		t.Errorf("got these requests, want one read of each namespace:\n%s", requests)
+	}
+
+	// The header of this one is intact, and lists the spare.
+	secret := n.get(t, "b", "S0").Value
+	binary, err := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	binary[len(binary)-1] ^= 1
+	var damaged strings.Builder
+	armored := armor.NewWriter(&damaged)
+	armored.Write(binary)
+	armored.Close()
+	n.put(t, "b", "S0", damaged.String())
+	s.wantExit(1, "", "secrets -decrypt b", "249 of 250", "corrupt")
+
+	// A secret that is deleted between the two requests has not been tried.
+	proxy, _ = newLoggingProxy(t, n, func(r *http.Request) {
+		if r.URL.Path == "/api/v1/config/a" {
+			do("DELETE", n.url+keyPath("a", "S7"), adminKey, "")
+		}
+	})
+	s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+	s.mustFail(1, "a/S7", "secrets", "-decrypt", "a*")
+}
+
 // TestAccessModel checks what share, secrets and unshare report against what the private keys can
 // really decrypt, and what the audit log has exposed. Each round performs every operation, in random
 // order and with random arguments. Every other round has KeepSecretsEncrypted.
@@ -391,10 +439,12 @@ func TestAccessModel(t *testing.T) {
 			for _, op := range rng.Perm(accessOps) {
 				m.step(op)
 			}
+			m.checkDecrypt()
 			for _, person := range accessPeople {
 				m.offboard("owner", person)
 			}
 			m.check(accessNamespaces...)
+			m.checkDecrypt()
 		})
 	}
 }
@@ -825,6 +875,43 @@ func (m *accessModel) check(namespaces ...string) {
 			if names < 0 || !slices.Contains(intended, key) || !m.isNamedIn(row, key) {
 				m.fail("share %s omits %s, which can decrypt %s:\n%s", at[0], key, at[1], output)
 			}
+		}
+	}
+}
+
+// checkDecrypt compares the result of secrets -decrypt with the truth, for every private key.
+func (m *accessModel) checkDecrypt() {
+	m.waitForReverts()
+	state := m.read()
+	s := newShell(m, adminKey, m.n)
+	for _, k := range m.keys {
+		secrets := 0
+		want := map[[2]string]bool{}
+		for at, e := range state {
+			if !isEncrypted(e.Value) {
+				continue
+			}
+			secrets++
+			if _, ok := openWith(k.private, e.Value); !ok {
+				want[at] = true
+			}
+		}
+
+		s.env = append(s.env, "CONFMAN_AGE_KEY="+k.private.String())
+		code, report, _ := s.run("", "secrets", "-decrypt", "-json")
+		got := map[[2]string]bool{}
+		for line := range strings.Lines(report) {
+			var status secretStatus
+			if err := json.Unmarshal([]byte(line), &status); err != nil {
+				m.fail("secrets printed %s: %v", line, err)
+			}
+			if status.has("not-decrypted") {
+				got[[2]string{status.Namespace, status.Key}] = true
+			}
+		}
+		decryptsAll := secrets > 0 && len(want) == 0
+		if !maps.Equal(got, want) || (code == 0) != decryptsAll {
+			m.fail("secrets -decrypt for %s exited with %d and marked %v, want %v", k.public, code, got, want)
 		}
 	}
 }
