@@ -141,6 +141,9 @@ func TestTeam(t *testing.T) {
 		t.Fatalf("-restore: %s", stderr)
 	}
 	mustContain(t, stderr, "API keys that were revoked", "sharing rules that were removed", `"confman key"`, `"confman share"`)
+	if add := strings.Index(stderr, `"confman key add"`); add < 0 || add > strings.Index(stderr, `"confman unshare"`) {
+		t.Errorf("-restore: got %q, want advice to repeat the additions before the removals", stderr)
+	}
 	restored.start()
 	spare.env = append(spare.env, "CONFMAN_URL="+first.url, "CONFMAN_KEY="+adminKey)
 	spare.wantExit(0, "", "get cart-staging -show", "DB_PASSWORD=staging-2", "TOKEN=token-2")
