@@ -38,7 +38,7 @@ type managedFile struct {
 
 func (d *delivery) register(f *flag.FlagSet) {
 	f.Func("file", "write the settings to `[KEY=]PATH`: all of them, in the format of its extension,\n"+
-		"or the value of KEY; repeatable", d.addFile)
+		"or the value of KEY; replaces the file; repeatable", d.addFile)
 	f.Func("env", "name variables in this `style`: dotnet passes Db/Host as Db__Host", func(style string) error {
 		d.dotnet = style == "dotnet"
 		if !d.dotnet {
