@@ -38,8 +38,8 @@ func runCronJobs(h *host, file string) {
 		systemctl restart cron`)
 }
 
-// followFirstWeek follows docs/first-week.md on a new laptop and a new server. The network's latest link is
-// then that of the application, so it also returns the admin's.
+// followFirstWeek follows docs/first-week.md on a new laptop and a new server, and keeps the copies in
+// /mnt/safe. The network's latest link is then that of the application, so it also returns the admin's.
 func followFirstWeek(network *hostNetwork) (laptop, server *host, adminLink string) {
 	t := network.t
 	t.Helper()
@@ -54,7 +54,7 @@ func followFirstWeek(network *hostNetwork) (laptop, server *host, adminLink stri
 	installShop(server, "npm", 3000)
 	server.installPackage()
 
-	g := openGuide(t, "docs/first-week.md")
+	g := openGuide(t, "docs/first-week.md", "/media/safe", "/mnt/safe")
 	g.take("go install")
 	me.run("sudo install /mnt/confman /usr/local/bin/")
 	start := g.take("confman -data")
@@ -78,8 +78,12 @@ func followFirstWeek(network *hostNetwork) (laptop, server *host, adminLink stri
 		t.Errorf("the laptop is still logged in to its own server: %s", logins)
 	}
 
-	g.finish(server.root())
+	g.followThrough("confman backup", server.root())
 	awaitShop(server, 3000, "has 19 characters")
+
+	me.run("mkdir /mnt/safe; cp ~/.config/confman/age.key /mnt/safe/")
+	server.root().run("cp -r /var/lib/confman.backup /etc/shop /etc/confman /mnt/safe/; chown -R admin: /mnt/safe")
+	g.finish(me)
 	return laptop, server, adminLink
 }
 
@@ -547,17 +551,26 @@ func TestManualNewAddress(t *testing.T) {
 }
 
 // TestManualCopy follows the recipe for a copy twice on a second machine, while production runs. The
-// shell there has production's address and API key.
+// shell there has production's address and API key. The reader's own machine is logged in to production.
 func TestManualCopy(t *testing.T) {
 	t.Parallel()
 	network := newHostNetwork(t)
 	production := bootServer(network, "10.0.1.10").root()
 	productionLink := network.link
+	me := network.boot("10.0.9.1")[0].admin()
+	me.run(`sudo install /mnt/confman /usr/local/bin/
+		confman login 'LINK'
+		confman share -always '*' spare $(CONFMAN_AGE_KEY_FILE=spare.age confman -keygen age) -y
+		confman share -always '*' bo $(confman -keygen age) -y
+		CONFMAN_AGE_KEY_FILE=wrong.age confman -keygen age
+		echo password | confman set vault -secret TOKEN`)
+	logins := me.run("confman login")
 	production.run(`cd /mnt
 		confman key add ci -role admin >ci.key
 		confman key add shop -role app -namespaces web >old-shop.key
 		confman key rotate shop >shop.key
 		confman backup confman.backup`)
+	me.run("echo password | confman set vault -secret NOT_IN_THE_COPY")
 
 	spare := network.boot("10.0.2.10")[0]
 	spare.installPackage()
@@ -569,6 +582,11 @@ func TestManualCopy(t *testing.T) {
 		root.run(g.snippet("confman init 10.0.2.10"))
 		root.awaitServer(spare.address)
 		root.run(g.snippet("xargs"))
+		testSpare := g.snippet("CONFMAN_URL='LINK'")
+		if out := me.run(testSpare); !strings.Contains(out, "1 of 1") {
+			t.Errorf("got %s, want only the copy's secret", out)
+		}
+		me.mustFail(strings.Replace(testSpare, "spare.age", "wrong.age", 1))
 		root.run(`[ "$(confman get web)" = GREETING=hello ]
 			confman set web GREETING=staging
 			for key in ci old-shop shop; do
@@ -578,6 +596,9 @@ func TestManualCopy(t *testing.T) {
 			sleep 1 # the recipe names a directory after the time`)
 	}
 	production.run(`[ "$(CONFMAN_URL=https://10.0.1.10:5000 CONFMAN_KEY_FILE=ci.key confman get web)" = GREETING=hello ]`)
+	if got := me.run("confman login"); got != logins {
+		t.Errorf("the drill changed the reader's logins from\n%sto\n%s", logins, got)
+	}
 }
 
 // TestManualRun follows the page on an application's host. After the reboot, the practice server is gone,
