@@ -264,10 +264,7 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
 	c.setsNodeID = c.Cluster.NodeId != ""
-	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID())
-	if c.Cluster.NodeId == "" {
-		c.Cluster.NodeId, _ = c.recordedNodeID(path) // unknownNodeError reports the error
-	}
+	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID(path))
 	if err := c.validate(); err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,15 +22,25 @@ const serviceConfigDir = "/etc/confman"
 // nodes. The file is outside serviceConfigDir, which operators copy between nodes.
 const nodeIDFile = "/etc/confman.node"
 
-// detectNodeID infers which node this machine runs: the only node, the node named after the short
-// hostname, or the only node with a local address. It returns "" if none applies.
-func (c *config) detectNodeID() string {
+// detectNodeID infers which node this machine runs, given the file at path: the only node, the node named
+// after the short hostname, the only node with a local address, or the one in nodeIDFile. It returns "" if
+// none applies.
+//
+// Once an ID is recorded, the hostname no longer counts. init assigns IDs such as node1 without knowing the
+// hostnames, and a machine that took itself for node1 would serve the package's data as a second cluster.
+func (c *config) detectNodeID(path string) string {
 	if len(c.Cluster.Nodes) == 1 {
 		return c.Cluster.Nodes[0].Id
 	}
-	if named := c.node(shortHostname()).Id; named != "" {
-		return named
+	recorded, _ := c.recordedNodeID(path) // unknownNodeError reports the error
+	if recorded != "" {
+		return cmp.Or(c.localNodeID(), recorded)
 	}
+	return cmp.Or(c.node(shortHostname()).Id, c.localNodeID())
+}
+
+// localNodeID returns the ID of the only node with a local address, or "".
+func (c *config) localNodeID() string {
 	var local []string
 	for _, n := range c.Cluster.Nodes {
 		if isLocalAddress(n.Address) {
