@@ -333,19 +333,37 @@ func TestUnknownNodeID(t *testing.T) {
 	root.awaitServer("10.0.1.10")
 }
 
-// TestInitKeepsOwnID checks that init gives no other node the ID that this machine's hostname implies,
-// and warns before a file with Cluster.NodeId is copied.
+// TestGrowWithMisleadingHostnames grows a cluster on machines whose hostnames are the IDs of other nodes.
+// The first has no record of its ID, as after an earlier release.
+func TestGrowWithMisleadingHostnames(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, "10.0.1.10", "10.0.1.11", "gamma.example.com")
+	for i, name := range []string{"node2", "node1", "node1"} {
+		c.addName(name, "127.0.1.1")
+		c.nodes[i].root().run("hostname " + name)
+	}
+	g := c.guide("docs/install.md")
+	c.setUpServer(g)
+	me := c.nodes[0].admin()
+	me.run("sudo rm /etc/confman.node")
+	me.runPrinted(me.run("sudo confman init " + strings.Join(c.addresses, " ")))
+	me.awaitCluster(3)
+}
+
+// TestInitKeepsOwnID checks that init does not turn this machine's server into another node, and warns
+// before a file with Cluster.NodeId is copied.
 func TestInitKeepsOwnID(t *testing.T) {
 	t.Parallel()
-	root := bootServer(newHostNetwork(t), "10.0.1.10").root()
-	out := root.run("hostname node2; confman init 10.0.1.10 10.0.1.11")
-	if strings.Contains(out, "NodeId") {
+	root := bootServer(newHostNetwork(t), "203.0.113.10").root()
+	root.run("cp /etc/confman/confman.json before")
+	mustContain(t, root.mustFail("confman init 10.0.1.10 10.0.1.11"), "node1", "203.0.113.10")
+	root.run("cmp before /etc/confman/confman.json")
+
+	if out := root.run("confman init 203.0.113.10 10.0.1.11"); strings.Contains(out, "NodeId") {
 		t.Errorf("got a warning about a field that the file lacks: %s", out)
 	}
-	mustContain(t, root.run("confman -check -config /etc/confman/confman.json"), "node node1")
-
 	root.run(`sed -i 's/"Bootstrap"/"NodeId": "node1", &/' /etc/confman/confman.json`)
-	root.run("confman init 10.0.1.12 2>&1 | grep Cluster.NodeId")
+	root.run("confman init 203.0.113.10 10.0.1.11 10.0.1.12 2>&1 | grep Cluster.NodeId")
 }
 
 // TestInitGrowsToCluster turns a trial server into a production server and then into a three-node
@@ -506,10 +524,11 @@ func TestManualRecovery(t *testing.T) {
 	c.checkReboot("still here")
 }
 
-// bootServer sets up one server with a setting, as the first guide does, and logs root in there.
+// bootServer sets up one server with a setting, as the first guide does, and logs root in there. Its
+// address may be a public one.
 func bootServer(network *hostNetwork, address string) *host {
 	network.t.Helper()
-	h := network.boot(address)[0]
+	h := network.boot(strings.Replace(address, "203.0.113.", "10.0.1.", 1))[0]
 	h.installPackage()
 	h.root().retry("confman set web GREETING=hello")
 	h.root().run("confman init " + address + "; systemctl restart confman")
@@ -550,6 +569,42 @@ func TestManualNewAddress(t *testing.T) {
 	})
 }
 
+// TestManualNewAddresses restores a cluster on three machines with new addresses.
+func TestManualNewAddresses(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, threeAddresses...)
+	c.grow()
+	c.nodes[0].root().run("mkdir /mnt/saved; confman backup /mnt/saved/confman.backup; cp -r /etc/confman /mnt/saved/")
+	for _, h := range c.nodes {
+		h.destroy()
+	}
+	c.nodes = c.boot("10.0.1.20", "10.0.1.21", "10.0.1.22")
+	var roots []*hostTerminal
+	for _, h := range c.nodes {
+		h.installPackage()
+		roots = append(roots, h.root().redirected())
+	}
+
+	g := openGuide(t, "docs/recovery.md", `s/"10.0.1.10"/"10.0.1.20"/`, `s/"10.0.1.1/"10.0.1.2/`)
+	g.skipTo("node1 >/etc/confman.node")
+	takeID := g.take("chgrp").text
+	for i, root := range roots {
+		root.run("cp -a /mnt/saved/confman /etc/; cp /mnt/saved/confman.backup .")
+		root.run(strings.ReplaceAll(takeID, "node1", fmt.Sprint("node", i+1)))
+		if i == 0 {
+			root.run(g.snippet("confman init 10.0.1.20"))
+			root.run("cp -r /etc/confman /mnt/saved/")
+		}
+	}
+	g.step("disable", roots...)
+	g.followThrough("systemctl enable", roots[0])
+	roots[0].awaitServer("10.0.1.20")
+	g.step("systemctl", roots[1:]...)
+	c.nodes[0].admin().run("confman login '" + strings.Replace(c.adminLink, "10.0.1.10", "10.0.1.20", 1) + "'")
+	c.nodes[0].admin().awaitCluster(3)
+	c.checkReboot("hello")
+}
+
 // TestManualCopy follows the recipe for a copy twice on a second machine, while production runs. The
 // shell there has production's address and API key. The reader's own machine is logged in to production.
 func TestManualCopy(t *testing.T) {
@@ -576,7 +631,8 @@ func TestManualCopy(t *testing.T) {
 	spare.installPackage()
 	root := spare.root()
 	root.run("cp /mnt/confman.backup .")
-	g := openGuide(t, "docs/recovery.md")
+	network.addName("staging.example.com", spare.address)
+	g := openGuide(t, "docs/recovery.md", "10.0.2.10", "staging.example.com")
 	for range 2 {
 		root.run("export CONFMAN_URL='" + productionLink + "' CONFMAN_KEY=$(cat /mnt/ci.key)")
 		root.run(g.snippet("confman init 10.0.2.10"))
@@ -592,8 +648,7 @@ func TestManualCopy(t *testing.T) {
 			for key in ci old-shop shop; do
 				status=$(curl -sk -o /dev/null -w '%{http_code}' -H "X-API-Key: $(cat /mnt/$key.key)" https://10.0.2.10:5000/api/v1/whoami)
 				[ "$status" = 401 ]
-			done
-			sleep 1 # the recipe names a directory after the time`)
+			done`)
 	}
 	production.run(`[ "$(CONFMAN_URL=https://10.0.1.10:5000 CONFMAN_KEY_FILE=ci.key confman get web)" = GREETING=hello ]`)
 	if got := me.run("confman login"); got != logins {
@@ -658,7 +713,7 @@ func TestServiceReload(t *testing.T) {
 	network := newHostNetwork(t)
 	server := bootServer(network, "10.0.1.10")
 	root := server.root()
-	reload := openGuide(t, "docs/reference/configuration.md").snippet("systemctl reload")
+	reload := openGuide(t, "docs/reference/configuration.md").snippet("systemctl reload confman")
 	const useKey = "CONFMAN_URL=https://10.0.1.10:5000 CONFMAN_KEY=$(head -n 1 ~/generated) confman get web"
 	const findWarning = "confman status -json | jq -e '.nodes[0].warnings'"
 	root.run(`cd /etc/confman
@@ -705,6 +760,15 @@ func TestServiceOnPort443AndOtherDisk(t *testing.T) {
 		rm -r /var/lib/confman/*
 		mount --bind /srv/disk /var/lib/confman
 		systemctl start confman`)
-	root.retry("CONFMAN_URL='" + strings.Replace(network.link, ":5000", ":443", 1) + "' confman get web | grep -x GREETING=hello")
+	root.run("export CONFMAN_URL='" + strings.Replace(network.link, ":5000", ":443", 1) + "'")
+	root.retry("confman get web | grep -x GREETING=hello")
+
+	// A restore must not need to move the mount point.
+	root.run("confman backup confman.backup; confman set web GREETING=later")
+	g := openGuide(t, "docs/recovery.md")
+	g.skipTo("systemctl disable")
+	g.followThrough("systemctl enable", root.redirected())
+	root.retry("confman get web | grep -x GREETING=hello")
+	root.run("[ -e /srv/disk/node1/raft.db ]")
 	network.checkLogs()
 }
