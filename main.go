@@ -283,8 +283,8 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return err
 	}
 	srv := newHTTPServer(cfg, cert, log)
-	if marker := filepath.Join(dir, restoreMarker); fileExists(marker) {
-		return fmt.Errorf("incomplete restore in %s; run confman -restore again, or remove %s if you have put the old data back", dir, marker)
+	if err := checkRestoreFinished(dir); err != nil {
+		return err
 	}
 	keyIsNew, err := cfg.loadAdminKey()
 	if err != nil {

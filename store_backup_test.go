@@ -282,15 +282,21 @@ func TestRestoreKeepsData(t *testing.T) {
 	writeFile(t, marker, "")
 	wantKept(truncated, "corrupt")
 	wantKept(mislabelled, "header specifies")
-	run(1, marker)
+	run(1, "move "+n.data)
+	nested := filepath.Join(n.data, "old") // as after "mv old node1"
+	must(os.Rename(old, nested))
+	wantKept(good, "not empty")
+	must(os.Rename(nested, old))
 	run(0, "restored", "-restore", good)
 	if snapshots := globIn(n.data, "snapshots/*"); len(snapshots) != 1 || fileExists(marker) {
 		t.Errorf("got the snapshots %q, and a marker: %t; want one and no marker", snapshots, fileExists(marker))
 	}
 	must(os.RemoveAll(n.data))
 
-	// This one was killed while it read the backup.
+	// These were killed while they wrote the marker, and while they read the backup.
 	run(1, "corrupt", "-restore", truncated)
+	run(1, "-restore again")
+	writeFile(t, filepath.Join(n.data, stagedPrefix(marker)+"RANDOM"), "")
 	writeFile(t, filepath.Join(n.data, "state.db"+restoreSuffix), "half")
 	run(0, "restored", "-restore", good)
 	must(os.RemoveAll(n.data))
@@ -299,6 +305,7 @@ func TestRestoreKeepsData(t *testing.T) {
 	run(1, "corrupt", "-restore", truncated)
 	putBack()
 	wantKept(good, "not empty")
+	run(1, marker+"; remove")
 	writeFile(t, marker, "")
 	wantKept(good, "not empty")
 	run(1, marker)
