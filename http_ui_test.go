@@ -1696,8 +1696,8 @@ func TestConsoleReads(t *testing.T) {
 	check("payroll shop")
 }
 
-// TestConsoleSecretAdvice checks that the web UI has a remedy for each finding that the CLI has one
-// for, and shows it for as long as it applies.
+// TestConsoleSecretAdvice checks that the web UI has a remedy for each finding of the server that the
+// CLI has one for, and shows it for as long as it applies.
 func TestConsoleSecretAdvice(t *testing.T) {
 	t.Parallel()
 	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because it uses confman.names
@@ -1714,7 +1714,8 @@ func TestConsoleSecretAdvice(t *testing.T) {
 
 	source := text(t, "console/sharing.js")
 	for code := range findingAdvice {
-		if !strings.Contains(source, fmt.Sprintf("has('%s')", code)) {
+		isFromServer := code != codeNotDecrypted
+		if isFromServer && !strings.Contains(source, fmt.Sprintf("has('%s')", code)) {
 			t.Errorf("the web UI has no remedy for %s", code)
 		}
 	}
