@@ -55,7 +55,7 @@ func (b *bootstrapper) run() error {
 		next, reason := s.decide()
 		switch next {
 		case bootstrapCluster:
-			return b.bootstrap(s.statuses)
+			return b.bootstrap(s)
 		case joinCluster:
 			b.sawData = true
 			term, index, err := b.node.peers.requestJoin(s.statuses)
@@ -103,6 +103,7 @@ type survey struct {
 	sawData      bool                  // a peer had data in an earlier survey
 	configured   []string              // the IDs in Cluster.Nodes, including this node's
 	statuses     map[string]nodeStatus // by ID, for the configured nodes that responded
+	otherData    []string              // see findOtherData
 }
 
 // survey asks the configured nodes whether they have data.
@@ -115,6 +116,7 @@ func (b *bootstrapper) survey() survey {
 		sawData:    b.sawData,
 		configured: memberIDs(configured),
 	}
+	s.otherData = findOtherData(cfg.Storage.DataPath, s.configured)
 
 	// The order of these two lines matters. A node bootstraps before it dials its members, so if a
 	// configured node has dialed, the status that it reports afterwards shows its cluster.
@@ -123,6 +125,28 @@ func (b *bootstrapper) survey() survey {
 
 	s.graceExpired = time.Since(b.started) > grace
 	return s
+}
+
+// findOtherData returns the directories in dataPath that hold the data of a node that is not configured.
+// An empty node may have run in one of them before its ID changed.
+func findOtherData(dataPath string, configured []string) (dirs []string) {
+	entries, _ := os.ReadDir(dataPath) // the result only improves a warning
+	for _, e := range entries {
+		dir := filepath.Join(dataPath, e.Name())
+		if !slices.Contains(configured, e.Name()) && fileExists(filepath.Join(dir, "raft.db")) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// missingDataAdvice says where to look for the data that this node may have had.
+func (s survey) missingDataAdvice() string {
+	if len(s.otherData) == 0 {
+		return "if this node had data, stop it and check that its volume is mounted"
+	}
+	return fmt.Sprintf("the data in %s belongs to no configured node; if this node wrote it, stop the node and put its old ID in Cluster.Nodes",
+		strings.Join(s.otherData, ", "))
 }
 
 // A bootstrapAction is what an empty node does next.
@@ -170,24 +194,22 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 	}
 	if s.requireAll {
 		silent := slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
-		return waitForPeers, fmt.Sprintf(`the data directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
-			"if this node had data, check that its volume is mounted", strings.Join(silent, ", "))
+		return waitForPeers, fmt.Sprintf(`the data directory is empty, and Cluster.Bootstrap is "all": waiting for %s; %s`,
+			strings.Join(silent, ", "), s.missingDataAdvice())
 	}
 	return waitForPeers, "the data directory is empty; waiting for the other nodes to report whether they have data"
 }
 
-// bootstrap initializes Raft with all configured nodes as voters, exactly as its peers do. statuses
-// holds the nodes that responded.
-func (b *bootstrapper) bootstrap(statuses map[string]nodeStatus) error {
+// bootstrap initializes Raft with all configured nodes as voters, exactly as its peers do.
+func (b *bootstrapper) bootstrap(s survey) error {
 	configured := memberIDs(b.node.members.configured())
-	b.node.log.Info("bootstrapping a new cluster", "empty", len(statuses), "nodes", len(configured))
+	b.node.log.Info("bootstrapping a new cluster", "empty", len(s.statuses), "nodes", len(configured))
 	if b.node.cfg.file != "" {
-		b.node.log.Warn("the data directory was empty; if this node had data, stop it and check that its volume is mounted",
-			"directory", b.node.disk.dir)
+		b.node.log.Warn("the data directory was empty; "+s.missingDataAdvice(), "directory", b.node.disk.dir)
 	}
 
 	identities := map[string]uint64{}
-	for id, r := range statuses {
+	for id, r := range s.statuses {
 		identities[id] = r.Identity
 	}
 	if err := b.node.identity.recordStart(identities, 0); err != nil {

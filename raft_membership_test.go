@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -558,6 +559,69 @@ func TestEmptyDirectoryWarning(t *testing.T) {
 	if text := n.logOutput(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
 		t.Errorf("want one warning about the empty directory, got log:\n%s", text)
 	}
+}
+
+// TestEmptyBesideOtherData checks that a node whose ID has changed names its old directory, whether it
+// bootstraps or waits for a peer, and that the old ID brings the data back. Other directories are not named.
+func TestEmptyBesideOtherData(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "app", "k", "v")
+	n.stop()
+	old := n.data
+	unused := filepath.Join(filepath.Dir(old), "lost+found")
+	if err := os.Mkdir(unused, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, tc := range []struct {
+		name  string
+		ids   []string // the first is the node's
+		named bool
+	}{
+		{"alone", []string{"alone"}, true},
+		{"waiting for a peer", []string{"waiting", "peer"}, true},
+		{"the data of a configured node", []string{"neighbor", n.id}, false},
+	} {
+		warning := emptyStartWarning(t, filepath.Dir(old), tc.ids)
+		if strings.Contains(warning, old) != tc.named || strings.Contains(warning, unused) {
+			t.Errorf("%s: got %q; want it to name %s: %v", tc.name, warning, old, tc.named)
+		}
+	}
+	n.start()
+	c.waitReady()
+	if e := n.get(t, "app", "k"); e.Value != "v" {
+		t.Errorf("under the old ID: got %+v, want v", e)
+	}
+}
+
+// emptyStartWarning starts only the first node of a new cluster in dataPath, and returns its warning
+// about the empty directory.
+func emptyStartWarning(t *testing.T, dataPath string, ids []string) string {
+	t.Helper()
+	c := newCluster(t, len(ids), withConfig("Storage", "DataPath", dataPath), withConfig("Cluster", "Bootstrap", "all"))
+	var rows []any
+	for i, n := range c.nodes {
+		n.id = ids[i]
+		n.data = filepath.Join(dataPath, n.id)
+		rows = append(rows, n.configEntry("127.0.0.1"))
+	}
+	c.configure(withConfig("Cluster", "Nodes", rows))
+	n := c.nodes[0]
+	n.args = []string{"-config", c.config, "-node", n.id}
+	n.start()
+	defer n.kill()
+
+	var warnings []string
+	eventually(t, waitTimeout, func() error {
+		warnings = found(completeLines(n.logOutput()), `level=WARN (msg="the data directory .*)`)
+		if len(warnings) == 0 {
+			return fmt.Errorf("no warning in the log:\n%s", n.logOutput())
+		}
+		return nil
+	})
+	return warnings[0]
 }
 
 // TestBootstrapAll checks that two nodes that lost their data wait for the third instead of
