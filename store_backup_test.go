@@ -218,6 +218,33 @@ func TestRestoreErrors(t *testing.T) {
 	}
 }
 
+// TestRestoreFromPipe restores from standard input, as a container must. A stream that breaks off must
+// fail, and must not prevent the next attempt.
+func TestRestoreFromPipe(t *testing.T) {
+	t.Parallel()
+	w := newTestStore(t, t.TempDir())
+	value := strings.Repeat("x", 200_000) // more than a pipe holds
+	w.apply(setCommand("app", "k", value))
+	backup := string(serveGet(t, newReadOnlyServer(w), "/api/v1/backup?stale").body)
+
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	s := newHomeShell(t)
+	args := append(slices.Clone(n.args), "-restore", "/dev/stdin")
+	for _, partial := range []string{"", backup[:len(backup)/2]} {
+		if code, _, stderr := s.run(partial, args...); code != 1 {
+			t.Errorf("%d of %d bytes: got exit code %d, want 1: %s", len(partial), len(backup), code, stderr)
+		}
+	}
+	if code, _, stderr := s.run(backup, args...); code != 0 {
+		t.Fatalf("got exit code %d, want 0: %s", code, stderr)
+	}
+	c.start()
+	if e := n.get(t, "app", "k"); e.Value != value {
+		t.Errorf("got a value of %d bytes, want the original %d", len(e.Value), len(value))
+	}
+}
+
 // TestRestoreKeepsData repeats a restore that has failed. It must never delete data that the operator
 // has put back, and no leftover either until it has verified the backup.
 func TestRestoreKeepsData(t *testing.T) {
