@@ -643,6 +643,7 @@ func TestPurge(t *testing.T) {
 
 // TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the
 // configuration from docs/kubernetes.md. As in Kubernetes, a pod gets a new IP address on every start.
+// It then loses two volumes, and restores the survivor's data as docs/containers.md does.
 func TestKubernetesStatefulSet(t *testing.T) {
 	t.Parallel()
 	var image struct{ Entry []string }
@@ -670,8 +671,16 @@ func TestKubernetesStatefulSet(t *testing.T) {
 		}
 	}
 	pod := statefulSet.Spec.Template.Spec.Containers[0]
-	args := strings.Join(append(image.Entry[1:], pod.Args...), " ")
-	args = strings.NewReplacer("$("+pod.Env[0].Name+")", statefulSet.Metadata.Name+"-$1", "/data", "$PWD/data$1").Replace(args)
+	inPod := strings.NewReplacer("$("+pod.Env[0].Name+")", statefulSet.Metadata.Name+"-$1", "/data", "$PWD/data$1")
+	args := inPod.Replace(strings.Join(append(image.Entry[1:], pod.Args...), " "))
+
+	g := openGuide(t, containerGuide)
+	var restoredArgs []string
+	if err := json.Unmarshal([]byte(found(text(t, g.page), `(?m)^args: (.*)$`)[0]), &restoredArgs); err != nil {
+		t.Fatal(err)
+	}
+	argsAfterRestore := inPod.Replace(strings.Join(append(image.Entry[1:], restoredArgs...), " "))
+	_, restore, _ := strings.Cut(inPod.Replace(g.snippet(" exec ")), " -- ")
 
 	exe, err := os.Executable()
 	if err != nil {
@@ -711,9 +720,10 @@ start() {
 	echo "10.9.0.$address %[4]s-$1.%[5]s" >>hosts
 	cp hosts /etc/hosts
 	mkdir -p "data$1"
-	nsenter --net="/run/netns/pod$1" confman %[6]s >>"log$1" 2>&1 &
+	nsenter --net="/run/netns/pod$1" confman $(args $1) >>"log$1" 2>&1 &
 	pid[$1]=$!
 }
+args() { echo %[6]s; }
 stop() { kill "${pid[$1]}"; wait "${pid[$1]}"; }
 ready() { curl -sf --retry 100 --retry-delay 1 --retry-all-errors "https://%[4]s-$1.%[5]s:5000/health/ready"; }
 
@@ -734,7 +744,26 @@ for n in 0 1 2; do start $n; done
 for n in 0 1 2; do ready $n; done
 confman get web | tee got
 [ "$(wc -l <got)" = 4 ]
-`, exe, manualNode, setup, statefulSet.Metadata.Name, statefulSet.Spec.ServiceName, args))
+
+until CONFMAN_URL=https://%[4]s-2.%[5]s:5000 confman get web -stale | cmp - got; do sleep 0.1; done
+for n in 0 1; do stop $n; done
+rm -r data0 data1
+for n in 0 1; do start $n; done
+CONFMAN_URL=https://%[4]s-2.%[5]s:5000 %[7]s
+mv last.backup confman.backup
+restore() {
+	%[8]s
+}
+restore 0
+args() { echo %[9]s; }
+for n in 0 1 2; do stop $n; done
+for n in 0 1 2; do start $n; done
+for n in 0 1 2; do ready $n; done
+confman get web | cmp - got
+confman set web RESTORED=yes
+[ -s data2/%[4]s-2/raft.db ]
+`, exe, manualNode, setup, statefulSet.Metadata.Name, statefulSet.Spec.ServiceName, args,
+		g.snippet("-stale"), restore, argsAfterRestore))
 }
 
 // TestInit generates the files for one server, adds two more servers and renews the certificate.

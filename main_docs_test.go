@@ -727,6 +727,28 @@ func TestKubernetesRecipes(t *testing.T) {
 	}
 }
 
+// TestBackupCronJob checks that the pod of deploy/backup.yaml runs a valid command, has the token that
+// the guide admits, and gets none of the servers' credentials.
+func TestBackupCronJob(t *testing.T) {
+	t.Parallel()
+	manifest := text(t, "deploy/backup.yaml")
+	var line []string
+	if err := yaml.Unmarshal([]byte(found(manifest, `args: (.*)`)[0]), &line); err != nil {
+		t.Fatal(err)
+	}
+	cmd := findSubcommand(line[0])
+	_, act := cmd.instantiate()
+	if _, err := cmd.parseArgs(act, line[1:]); err != nil {
+		t.Errorf("confman %q: %v", line, err)
+	}
+
+	same(t, "URL and audience", found(text(t, "docs/kubernetes.md"), `\{Url: "(.*?)"`), found(manifest, `"(https://.*?)"`))
+	same(t, "service account", found(text(t, "docs/containers.md"), `sub=system:serviceaccount:confman:(\S+)`),
+		found(manifest, `serviceAccountName: (\S+)`))
+	same(t, "files of the servers' Secret", []string{"api.crt"}, found(manifest, `\{key: (\S+),`))
+	same(t, "mounted files", found(manifest, `[{ ]path: ([\w.]+)`), found(manifest, `value: /var/run/confman/([\w.]+)`))
+}
+
 // TestRecipesHaveChecks covers the commands for a service that TestRecipes cannot run too. It skips
 // the exercises, whose application is sleep.
 func TestRecipesHaveChecks(t *testing.T) {

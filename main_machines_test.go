@@ -221,8 +221,7 @@ func TestManualInstall(t *testing.T) {
 	archiveHost.root().awaitServer("10.0.2.11")
 	archiveHost.root().run("confman login 'LINK'; confman set web FROM=archive")
 	g.take("go install")
-	g.take("docker build")
-	g.finish(me)
+	g.take("docker build") // TestManualDocker follows the rest
 
 	c.checkReboot("hello")
 	archiveHost.root().retry(`[ "$(confman get web)" = FROM=archive ]`)

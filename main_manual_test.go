@@ -116,7 +116,7 @@ func TestManualCommands(t *testing.T) {
 	t.Parallel()
 	runConcurrently(t, pages(t), func(t *testing.T, page string) {
 		blocks := manualBlocks(t, page)
-		if len(blocks) == 0 || slices.Contains(pagesOnHosts, page) {
+		if len(blocks) == 0 || slices.Contains(pagesOnHosts, page) || page == containerGuide {
 			return
 		}
 		setup, ok := pageSetup[page]
