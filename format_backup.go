@@ -41,7 +41,11 @@ func (h *backupHeader) line() string {
 
 // readBackupHeader reads the first line of a backup.
 func readBackupHeader(r *bufio.Reader) (h backupHeader, err error) {
-	line, _ := r.ReadSlice('\n') // a truncated or overlong line fails the comparison below
+	line, err := r.ReadSlice('\n')
+	isMalformed := err == io.EOF || err == bufio.ErrBufferFull // the comparison below reports that
+	if err != nil && !isMalformed {
+		return h, err
+	}
 	fmt.Sscanf(string(line), backupHeaderFormat, &h.revision, &h.hash, &h.size, &h.sum)
 	if h.line() != string(line) {
 		return h, errors.New(`not a backup that this version can read: expected a first line starting with "confman-backup 1"`)

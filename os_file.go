@@ -62,7 +62,7 @@ type stagedFile struct {
 	name string   // as given to stageFile
 	path string   // the file to replace
 	tmp  string   // the hidden file
-	lock *os.File // nil if the system has no locks
+	lock *os.File // nil if the file system has no advisory locks
 }
 
 // stageFile is the first half of replace. The caller must discard the result, also after commit.
@@ -116,10 +116,24 @@ func (f *stagedFile) create(ext string) (*os.File, error) {
 		}
 		f.lock, err = lockStaged(f.tmp)
 		if err != syscall.EWOULDBLOCK && fileExists(f.tmp) {
+			f.dropMandatoryLock()
 			return out, nil
 		}
 		out.Close() // another writer found it before it was locked, and took it for abandoned
 		f.discard()
+	}
+}
+
+// dropMandatoryLock unlocks the staged file if the lock shuts out every other descriptor, as it does on
+// SMB. A concurrent replacement may then take the file for abandoned, and make this one fail.
+func (f *stagedFile) dropMandatoryLock() {
+	if f.lock == nil {
+		return
+	}
+	_, err := os.ReadFile(f.tmp) // it is still empty
+	if errors.Is(err, fs.ErrPermission) {
+		f.lock.Close()
+		f.lock = nil
 	}
 }
 
@@ -318,7 +332,7 @@ func isDirLocked(dir string) bool {
 		return false
 	}
 	defer f.Close()
-	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
+	return errors.Is(tryLockShared(f), syscall.EWOULDBLOCK)
 }
 
 // isReplaced reports whether path no longer leads to an open file, which original describes.

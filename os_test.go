@@ -444,3 +444,23 @@ func TestAbandonedStagedFile(t *testing.T) {
 		t.Errorf("got files %q, want %q", got, want)
 	}
 }
+
+// TestIsDirLocked checks that only a node's lock counts, and not that of -salvage or of another command.
+func TestIsDirLocked(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	lock, err := lockDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if !isDirLocked(dir) {
+		t.Error("the node's lock is not seen")
+	}
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_SH); err != nil {
+		t.Fatal(err)
+	}
+	if isDirLocked(dir) {
+		t.Error("a shared lock passes for a node's")
+	}
+}

@@ -59,6 +59,12 @@ func tryLockFile(f *os.File) error {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 }
 
+// tryLockShared is like tryLockFile, but conflicts only with an exclusive lock. Use it to test a file
+// that is open only for reading, because NFS refuses to lock that exclusively.
+func tryLockShared(f *os.File) error {
+	return syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
+}
+
 // checkReadable returns an error if the current user cannot read path.
 func checkReadable(path string) error {
 	if err := unix.Access(path, unix.R_OK); err != nil {

@@ -46,9 +46,13 @@ func maxOpenFiles() (uint64, error) { return 0, errors.ErrUnsupported }
 
 func maxAddressSpace() uint64 { return math.MaxUint64 }
 
-// tryLockFile locks a byte beyond the end of f, because other processes cannot read a locked range.
-func tryLockFile(f *os.File) error {
-	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY
+func tryLockFile(f *os.File) error { return tryLockByte(f, windows.LOCKFILE_EXCLUSIVE_LOCK) }
+
+func tryLockShared(f *os.File) error { return tryLockByte(f, 0) }
+
+// tryLockByte locks a byte beyond the end of f, because other processes cannot read a locked range.
+func tryLockByte(f *os.File, flags uint32) error {
+	flags |= windows.LOCKFILE_FAIL_IMMEDIATELY
 	err := windows.LockFileEx(windows.Handle(f.Fd()), flags, 0, 1, 0, &windows.Overlapped{OffsetHigh: 1})
 	if err == windows.ERROR_LOCK_VIOLATION {
 		return syscall.EWOULDBLOCK

@@ -19,7 +19,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/iotest"
 
 	"filippo.io/age"
 	"github.com/hashicorp/raft"
@@ -923,5 +925,20 @@ func TestSalvageUnusableLog(t *testing.T) {
 			t.Fatalf("%s: got a backup, want an error", dir)
 		}
 		mustContain(t, err.Error(), want)
+	}
+}
+
+// TestBackupHeaderErrors checks that a failure to read the first line is not blamed on the backup.
+func TestBackupHeaderErrors(t *testing.T) {
+	t.Parallel()
+	for _, cause := range []error{syscall.ENOSPC, io.ErrUnexpectedEOF} {
+		r := io.MultiReader(strings.NewReader(backupMagic), iotest.ErrReader(cause))
+		if _, err := verifyBackup(r, io.Discard); !errors.Is(err, cause) {
+			t.Errorf("got %v, want %v", err, cause)
+		}
+	}
+	for _, file := range []string{"", backupMagic, strings.Repeat("x", 1<<16)} {
+		_, err := verifyBackup(strings.NewReader(file), io.Discard)
+		mustContain(t, fmt.Sprint(err), "not a backup")
 	}
 }

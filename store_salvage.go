@@ -17,6 +17,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -33,7 +34,7 @@ func salvage(dir, name string, stdout io.Writer) error {
 	// Unlike lockDir, this does not write to the file. A copy of the directory may lack it.
 	if lock, err := os.Open(filepath.Join(dir, "lock")); err == nil {
 		defer lock.Close()
-		if tryLockFile(lock) != nil {
+		if errors.Is(tryLockShared(lock), syscall.EWOULDBLOCK) {
 			return fmt.Errorf("data directory %s is in use; stop the node first", dir)
 		}
 	}
