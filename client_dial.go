@@ -48,6 +48,9 @@ func (c *apiClient) configure(login savedLogin) error {
 func (c *apiClient) dial(ctx context.Context, dialer *hostDialer, network, address string) (net.Conn, error) {
 	if c.localDataDir != "" && !isDirLocked(c.localDataDir) {
 		start := programName()
+		if c.overriddenLogin != "" {
+			return nil, fmt.Errorf(`the local server is not running, and %s; to use the local server, start it with "%s"`, c.describeOverride(), start)
+		}
 		if filepath.Dir(c.localDataDir) == serviceDataDir {
 			start = "systemctl start confman"
 		}

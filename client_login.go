@@ -39,7 +39,8 @@ type serverChoice struct {
 	hasWritten   bool   // see noteWrite
 	localDataDir string // if set, connect only while a node has this directory locked
 
-	lastLogin savedLogin // set with fromLogin
+	lastLogin       savedLogin // set with fromLogin
+	overriddenLogin string     // the address of the last login, if localDataDir takes precedence over it
 }
 
 // selectServer chooses the server and the credentials, and configures the client for them.
@@ -106,6 +107,7 @@ func (c *apiClient) selectServer() error {
 	if local.key != "" {
 		c.origin, c.localDataDir = "started in this directory", local.dir
 		c.ambiguous = hasOtherLogin(logins, []string{local.url})
+		c.overriddenLogin = local.overrides(logins)
 		return c.configure(savedLogin{URLs: []string{local.url}, Key: local.key, Certificates: saved.Certificates})
 	}
 	if len(logins) > 0 {
@@ -151,6 +153,17 @@ func (c *apiClient) warnIfAmbiguous() {
 	}
 }
 
+// describeOverride explains overriddenLogin. It must not advise deleting the directory, which may hold
+// the only copy of the user's settings.
+func (s serverChoice) describeOverride() string {
+	move := "move"
+	if isDirLocked(s.localDataDir) {
+		move = "stop that server and move"
+	}
+	return fmt.Sprintf("commands in this directory use the server for %s instead of your login at %s; to use the login, %s %[1]s out of data/",
+		s.localDataDir, s.overriddenLogin, move)
+}
+
 // noteWrite must follow each write. If only the last login identifies the server, most results name
 // it with serverSuffix, so dispatchSubcommand warns at the end if none has.
 func (c *apiClient) noteWrite() {
@@ -182,6 +195,21 @@ type localServer struct {
 	key string
 	url string
 	dir string // the node's data; empty for older versions, which do not record their address
+}
+
+// overrides returns the address of the login that commands would use without this server. It returns ""
+// if there is none, or if that leads to this server too.
+func (s localServer) overrides(logins []savedLogin) string {
+	if s.dir == "" || len(logins) == 0 {
+		return ""
+	}
+	isThisServer := func(address string) bool {
+		return strings.Replace(address, "//localhost:", "//127.0.0.1:", 1) == s.url
+	}
+	if slices.ContainsFunc(logins[0].addresses(), isThisServer) {
+		return ""
+	}
+	return stripScheme(logins[0].URLs[0])
 }
 
 var errForeignDataDir = errors.New("belongs to another user; run confman as that user or with sudo, or set CONFMAN_KEY")
