@@ -31,7 +31,7 @@ func (s secretSelection) has(name string) bool {
 func (s *secretSelection) add(list string) error {
 	names := strings.Split(list, ",")
 	if slices.Contains(names, "") {
-		return errors.New("a key is empty; is a shell variable unset?")
+		return errEmptyKey
 	}
 	selectsAll := s.enabled && s.names == nil
 	if selectsAll || list == "true" {

@@ -26,7 +26,7 @@ func envName(key string) string {
 		}
 		return '_'
 	}, key)
-	if name[0] <= '9' {
+	if name != "" && name[0] <= '9' {
 		return "_" + name
 	}
 	return name
