@@ -39,6 +39,12 @@ type seenRevisions struct {
 // isFallback reports whether the cluster in use only stands in for a later one.
 func (s seenRevisions) isFallback() bool { return s.current < s.highest }
 
+// isRebuilt reports whether the cluster in use is a fallback that no restore separates from the later one.
+// It has probably replaced that one on new machines.
+func (s seenRevisions) isRebuilt() bool {
+	return s.isFallback() && lastRestore(s.current) == lastRestore(s.highest)
+}
+
 func (t *clusterTracker) state() seenRevisions {
 	if t == nil {
 		return seenRevisions{}

@@ -19,8 +19,10 @@ type modelAddress struct {
 	lag     uint64
 }
 
-// A modelNetwork is an HTTP transport to a cluster and its successive copies.
+// A modelNetwork is an HTTP transport to a cluster and its successive copies, or to a rebuilt cluster and
+// the longer one that it has replaced.
 type modelNetwork struct {
+	gap       uint64 // between the revisions of two clusters; restoreGap for copies
 	revisions []uint64
 	addresses map[string]modelAddress
 	writes    []int // the cluster of each
@@ -58,7 +60,11 @@ func (n *modelNetwork) RoundTrip(r *http.Request) (*http.Response, error) {
 // shuffle puts something new behind an address.
 func (n *modelNetwork) shuffle(rng *rand.Rand, host string) {
 	statuses := []int{http.StatusOK, http.StatusOK, http.StatusOK, http.StatusServiceUnavailable, http.StatusBadGateway, 0}
-	n.addresses[host] = modelAddress{rng.IntN(len(n.revisions)), statuses[rng.IntN(len(statuses))], rng.Uint64N(3)}
+	address := modelAddress{cluster: rng.IntN(len(n.revisions)), status: statuses[rng.IntN(len(statuses))]}
+	if n.gap == restoreGap { // otherwise a node that lags looks like one of the shorter cluster
+		address.lag = rng.Uint64N(3)
+	}
+	n.addresses[host] = address
 }
 
 // clustersWith returns the cluster of each address that responds with a status.
@@ -73,22 +79,30 @@ func (n *modelNetwork) clustersWith(status int) (clusters []int) {
 
 // TestClusterModel plays random failures and changes of address, and checks against the model that:
 //
-//   - a linearizable read never uses an earlier cluster while the latest that it has read serves;
+//   - a linearizable read never uses an earlier cluster while a node of the latest that it has read
+//     responds, even with 503;
 //   - a read succeeds if any cluster serves and no node is unavailable;
 //   - each change of cluster gets a warning, and a single cluster gets none;
 //   - a write lands only in the one cluster that the client has read, and does so if every address serves it.
+//
+// Only a linearizable read can tell apart clusters that no restore separates, and only if it finds fewer
+// changes. So those get no other requests, and a move to the longer one needs no warning.
 func TestClusterModel(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
 	for range rounds(500, 50_000) {
-		synctest.Test(t, func(t *testing.T) { playClusterModel(t, rng) })
+		synctest.Test(t, func(t *testing.T) { playClusterModel(t, rng, restoreGap, 1+rng.Uint64N(3)) })
+	}
+	for range rounds(100, 10_000) {
+		synctest.Test(t, func(t *testing.T) { playClusterModel(t, rng, 1000, 2) })
 	}
 }
 
-func playClusterModel(t *testing.T, rng *rand.Rand) {
-	network := &modelNetwork{addresses: map[string]modelAddress{}}
-	for i := range 1 + rng.Uint64N(3) {
-		network.revisions = append(network.revisions, i*restoreGap+10)
+func playClusterModel(t *testing.T, rng *rand.Rand, gap, clusters uint64) {
+	areCopies := gap == restoreGap
+	network := &modelNetwork{gap: gap, addresses: map[string]modelAddress{}}
+	for i := range clusters {
+		network.revisions = append(network.revisions, i*gap+10)
 	}
 	hosts := []string{"a", "b", "c"}[:1+rng.IntN(3)]
 	warnings := 0
@@ -106,9 +120,10 @@ func playClusterModel(t *testing.T, rng *rand.Rand) {
 		network.revisions[rng.IntN(len(network.revisions))]++
 		time.Sleep(recentRead + time.Duration(rng.IntN(2))*time.Minute)
 		serving := network.clustersWith(http.StatusOK)
+		unavailable := network.clustersWith(http.StatusServiceUnavailable)
 		isUnanimous := len(serving) == len(hosts)
 
-		if len(read) > 0 && rng.IntN(4) == 0 {
+		if areCopies && len(read) > 0 && rng.IntN(4) == 0 {
 			network.writes = nil
 			c.hasFailedOver, c.preferredAt = false, time.Now() // so that no read precedes the write
 			_, err := c.do(t.Context(), newRequest(http.MethodPut, "/api/v1/config/web/A"))
@@ -120,20 +135,24 @@ func playClusterModel(t *testing.T, rng *rand.Rand) {
 			continue
 		}
 
-		level := []consistency{linearizable, anyReplica}[rng.IntN(2)]
+		level := linearizable
+		if areCopies && rng.IntN(2) == 0 {
+			level = anyReplica
+		}
 		resp, err := c.do(t.Context(), newGetRequest("/api/v1/config/web").withConsistency(level))
 		if err != nil {
-			if len(serving) > 0 && len(network.clustersWith(http.StatusServiceUnavailable)) == 0 {
+			if len(serving) > 0 && len(unavailable) == 0 {
 				t.Fatalf("%+v: got %v", network, err)
 			}
 			continue
 		}
-		got := int(revisionOf(resp.header) / restoreGap)
-		if level == linearizable && got < preferred && slices.Contains(serving, preferred) {
+		got := int(revisionOf(resp.header) / gap)
+		if level == linearizable && got < preferred && slices.Contains(slices.Concat(serving, unavailable), preferred) {
 			t.Fatalf("%+v: got cluster %d after reading %v", network, got, read)
 		}
 		if len(read) == 0 || got != read[len(read)-1] {
-			if len(read) > 0 && warnings == warningsAtMove {
+			isNoticeable := len(read) > 0 && (areCopies || got < read[len(read)-1])
+			if isNoticeable && warnings == warningsAtMove {
 				t.Fatalf("%+v: moved from %v to %d without a warning", network, read, got)
 			}
 			read = append(read, got)

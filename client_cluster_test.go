@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -267,6 +268,99 @@ func TestNodesOfWronglyListedCopy(t *testing.T) {
 	s.useNodes(production)
 	mustContain(t, s.wantJobLevel("production", "web"), "fewer changes")
 	wantSilence(t, s.wantJobLevel("production", "web"))
+}
+
+// A rebuiltSite is an HTTP transport to a load balancer and the three nodes behind it. Other addresses are
+// silent until the dial times out.
+type rebuiltSite struct {
+	subnet   string // of the nodes
+	revision uint64
+}
+
+func (s *rebuiltSite) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Host != "staging" && !strings.HasPrefix(r.URL.Host, s.subnet) {
+		sleepContext(r.Context(), dialTimeout)
+		return nil, os.ErrDeadlineExceeded
+	}
+	w := httptest.NewRecorder()
+	w.Header().Set("Confman-Node", "node1")
+	w.Header().Set("Confman-Revision", fmt.Sprint(s.revision))
+	w.Header().Set("Confman-Staleness-Ms", "0")
+	w.Header().Set("ETag", fmt.Sprintf(`"%d"`, s.revision))
+	switch {
+	case r.URL.Path == clusterPath:
+		const row = `{"address":"%s%d","apiPort":1,"voter":true,"problems":[]}`
+		fmt.Fprintf(w, `{"nodes":[`+row+","+row+","+row+"]}", s.subnet, 1, s.subnet, 2, s.subnet, 3)
+	case strings.Contains(r.URL.Path, "@"):
+		fmt.Fprint(w, `{"items":[{"key":"A","value":"good"}]}`)
+	default:
+		fmt.Fprint(w, `{"items":[{"key":"A","value":"bad"}]}`)
+	}
+	resp := w.Result()
+	resp.Request = r
+	return resp, nil
+}
+
+// TestRebuiltCluster replaces every machine behind one address, so that a host finds fewer changes. Only
+// its first start may wait for the old nodes. After a restore, the host must keep looking for them.
+func TestRebuiltCluster(t *testing.T) {
+	const address, oldNode, newNode = "https://staging", "https://10.0.1.1:1", "https://10.0.2.1:1"
+	refs := references{{ns: "common"}, {ns: "web"}}
+	for _, tt := range []struct{ hasLogin, wasRestored bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+		useOwnHome(t)
+		t.Setenv("CONFMAN_URL", address)
+		if tt.hasLogin {
+			t.Setenv("CONFMAN_URL", "")
+			t.Setenv("CONFMAN_KEY", "")
+			if err := updateLogins(func([]savedLogin) []savedLogin { return []savedLogin{{URLs: []string{address}, Key: "k"}} }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		synctest.Test(t, func(t *testing.T) {
+			site := &rebuiltSite{"10.0.1.", 100}
+			if tt.wasRestored {
+				site.revision += restoreGap
+			}
+			var warnings int
+			start := func() (*apiClient, layers) {
+				c := clientFor(t, os.Getenv("CONFMAN_URL"))
+				c.http = &http.Client{Transport: site}
+				c.identity.cas = []string{}
+				warnings = 0
+				c.cluster = &clusterTracker{warn: func(string, ...any) { warnings++ }}
+				ls, err := c.initialLayers(t.Context(), refs, false)
+				if err != nil || ls[0].revision() != site.revision {
+					t.Fatalf("%+v: got %v, %v; want revision %d", tt, ls, err, site.revision)
+				}
+				return c, ls
+			}
+			start()
+			if c, _ := start(); !slices.Contains(c.urls, oldNode) {
+				t.Fatalf("%+v: got the addresses %q, want those of the nodes too", tt, c.urls)
+			}
+			*site = rebuiltSite{"10.0.2.", 5}
+			c, stored := start()
+			if tt.wasRestored {
+				if c, _ = start(); !slices.Contains(c.urls, oldNode) {
+					t.Errorf("%+v: got the addresses %q, want those of the restored cluster", tt, c.urls)
+				}
+				return
+			}
+
+			job := instance{settingsState: settingsState{latest: stored}, namespaces: refs}
+			if good, err := job.layersAtEach(c, revisions{4, 4}, revisions{4, 4}, linearizable); good.env()["A"] != "good" {
+				t.Errorf("%+v: got the last good settings %v (%v)", tt, good.env(), err)
+			}
+			began := time.Now()
+			c, _ = start()
+			if took := time.Since(began); took > 0 || !slices.Contains(c.urls, newNode) {
+				t.Errorf("%+v: the second start took %v with the addresses %q", tt, took, c.urls)
+			}
+			if start(); warnings > 0 {
+				t.Errorf("%+v: the third start got %d warnings", tt, warnings)
+			}
+		})
+	}
 }
 
 // TestFailoverWithinRestoredCluster checks that neither a restore nor a dead load balancer makes a

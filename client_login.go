@@ -482,25 +482,39 @@ func hasOtherLogin(logins []savedLogin, urls []string) bool {
 const nodeRefreshInterval = 24 * time.Hour
 
 // refreshNodes updates the discovered nodes of a login once a day, so that the client can fail over
-// to nodes that were added later. Errors are ignored, because the next command tries again.
+// to nodes that were added later, and after the cluster has been rebuilt. Errors are ignored, because the
+// next command tries again.
 func (c *apiClient) refreshNodes(ctx context.Context) {
 	if !c.fromLogin {
 		return
 	}
 	login := c.lastLogin
-	if time.Since(login.NodesFetched) < nodeRefreshInterval || !allHTTPS(login.URLs) {
+	isCurrent := time.Since(login.NodesFetched) < nodeRefreshInterval && !c.cluster.state().isRebuilt()
+	if isCurrent || !allHTTPS(login.URLs) {
 		return
 	}
 	nodes, err := c.discoverNodes(ctx, login.URLs)
 	if err != nil {
 		return
 	}
+	c.dropReplacedNodes(login.URLs, nodes)
 	updateLogins(func(logins []savedLogin) []savedLogin {
 		if i := slices.IndexFunc(logins, login.sameServer); i >= 0 {
 			logins[i].Nodes, logins[i].NodesFetched = nodes, time.Now()
 		}
 		return logins
 	})
+}
+
+// dropReplacedNodes limits the client of a rebuilt cluster to the given and the newly discovered nodes.
+// Otherwise each linearizable read would first wait for the machines that are gone.
+func (c *apiClient) dropReplacedNodes(given, discovered []string) {
+	if !c.cluster.state().isRebuilt() {
+		return
+	}
+	current := slices.Concat(given, discovered)
+	gone := withoutStrings(c.urls, current)
+	c.urls = uniqueStrings(withoutStrings(c.urls, gone), current) // the node that has responded stays first
 }
 
 // discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it

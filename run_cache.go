@@ -159,7 +159,7 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 
 	return func() {
 		seen := c.cluster.state()
-		hasMoved := lastRestore(cached.Revision) != lastRestore(seen.highest)
+		hasMoved := lastRestore(cached.Revision) != lastRestore(seen.highest) || seen.isRebuilt()
 		if time.Since(cached.Fetched) < nodeRefreshInterval && !hasMoved {
 			return
 		}
@@ -171,6 +171,7 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 		if slices.Contains(given, c.urls[0]) {
 			latest.Source = c.urls[0]
 		}
+		c.dropReplacedNodes(given, nodes)
 		c.urls = uniqueStrings(c.urls, nodes)
 		if pathErr == nil { // an unwritable cache has been reported
 			replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, latest) })
@@ -318,6 +319,3 @@ func (c serviceCache) writeLatest(index int, l layer) error {
 }
 
 func (c serviceCache) evict() { c.client.evictCache(c.namespaces, c.key()...) }
-
-// The -allow flag of run and get, which limits the variables that a layer may supply. Without it,
-// anyone who can write a layer can run code in the application.
