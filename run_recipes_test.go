@@ -472,7 +472,8 @@ func TestRecipeCancelledWorkflow(t *testing.T) {
 }
 
 // TestRecipeCelery runs the start script twice on one host, with a stand-in that cannot reach its
-// broker. Each must cancel only its own consumer, then stop its worker, and exit as that does.
+// broker. Each must remove the file that the probe checks, cancel only its own consumer, then stop its
+// worker, and exit as that does.
 func TestRecipeCelery(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "recipe-celery"
@@ -481,11 +482,12 @@ func TestRecipeCelery(t *testing.T) {
 	h.install("worker", manualCommand(t, "docs/reference/run.md", "(?s)^### Celery$.*?^#!/bin/sh\n(.*?)^```"))
 	h.install("celery", `case "$3 $4" in
 		"control -d") echo "$5 $6" >>notes; exit 69;;
-		"worker -n") trap 'echo stopped >>notes; exit 7' TERM; echo "$5 ready" >>notes; while :; do sleep 0.1; done;;
+		"worker -n") [ -e ready ] && echo stale >>notes
+			trap 'echo stopped >>notes; exit 7' TERM; echo "$5 ready" >>notes; while :; do sleep 0.1; done;;
 		esac`)
 	var names []string
 	for range 2 {
-		svc := h.startDetached("-healthy", "0s", ns, "--", "worker")
+		svc := h.startDetached("-healthy", "0s", ns, "--", "sh", "-c", "touch ready; exec worker")
 		svc.waitForNote("ready")
 		name := svc.readNotes()[0]
 		svc.stop(7)
@@ -607,7 +609,11 @@ func (db shopDatabase) test(t *testing.T) {
 		r.startInstances()
 	}
 	r.rotate(sqlUser{"shop_b", "second"}, db.hasService)
+	// A session that has lost its SET ROLE creates tables as shop_b.
+	r.mustRunSQL(r.admin, "CREATE TABLE public.invoices (total int); ALTER TABLE public.invoices OWNER TO shop_b")
+	r.follow(guideSQL(t, "REASSIGN"))
 	r.rotate(sqlUser{"shop_a", "third"}, db.hasService)
+	r.mustRunSQL(r.inUse, "TABLE public.invoices")
 	if r.mustRunSQL(r.admin, serverProcess) != pid {
 		t.Error("the guide has terminated a process of the server")
 	}
