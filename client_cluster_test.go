@@ -472,7 +472,7 @@ func TestBackupOfCopy(t *testing.T) {
 		s.mustRun("backup", "night") // as every night after a real restore
 
 		s.useNodes(original)
-		s.wantExit(1, "", "backup night", "copy's", "lost its data")
+		s.wantExit(1, "", "backup night", kept+";", "lost its data")
 		if err := os.Remove(filepath.Join(s.dir, "night")); err != nil {
 			t.Fatal(err)
 		}

@@ -65,7 +65,8 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 }
 
 // errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
-var errPeerTooOld = errors.New("upgrade the cluster through each release up to eefd04cc first, or stop all nodes and start this version on their data")
+var errPeerTooOld = errors.New(`first upgrade the cluster through each release up to eefd04cc (20270103182533 in "confman -version"), ` +
+	"or stop all nodes and start this version on their data")
 
 // An acrossRestoreError is the conflict with a peer on the other side of a restore.
 type acrossRestoreError struct {
