@@ -95,6 +95,14 @@ func (t *clusterTracker) record(base string, revision uint64, mode fallbackMode)
 	}
 }
 
+// endFallback stops looking for a later cluster than the one in use.
+func (t *clusterTracker) endFallback() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.seen.highest = t.seen.current
+	t.warned = nil
+}
+
 // warnOnce prints a warning, unless the same subject has had one since the last move.
 func (t *clusterTracker) warnOnce(subject, format string, args ...any) {
 	if t == nil {

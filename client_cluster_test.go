@@ -273,12 +273,14 @@ func TestNodesOfWronglyListedCopy(t *testing.T) {
 // A rebuiltSite is an HTTP transport to a load balancer and the three nodes behind it. Other addresses are
 // silent until the dial times out.
 type rebuiltSite struct {
-	subnet   string // of the nodes
-	revision uint64
+	subnet       string // of the nodes
+	revision     uint64
+	isFirewalled bool // only the load balancer responds
 }
 
 func (s *rebuiltSite) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.URL.Host != "staging" && !strings.HasPrefix(r.URL.Host, s.subnet) {
+	reachesNode := strings.HasPrefix(r.URL.Host, s.subnet) && !s.isFirewalled
+	if r.URL.Host != "staging" && !reachesNode {
 		sleepContext(r.Context(), dialTimeout)
 		return nil, os.ErrDeadlineExceeded
 	}
@@ -306,7 +308,14 @@ func (s *rebuiltSite) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestRebuiltCluster(t *testing.T) {
 	const address, oldNode, newNode = "https://staging", "https://10.0.1.1:1", "https://10.0.2.1:1"
 	refs := references{{ns: "common"}, {ns: "web"}}
-	for _, tt := range []struct{ hasLogin, wasRestored bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+	for _, tt := range []struct{ hasLogin, wasRestored, isFirewalled bool }{
+		{},
+		{hasLogin: true},
+		{wasRestored: true},
+		{wasRestored: true, hasLogin: true},
+		{isFirewalled: true},
+		{isFirewalled: true, hasLogin: true},
+	} {
 		useOwnHome(t)
 		t.Setenv("CONFMAN_URL", address)
 		if tt.hasLogin {
@@ -317,7 +326,7 @@ func TestRebuiltCluster(t *testing.T) {
 			}
 		}
 		synctest.Test(t, func(t *testing.T) {
-			site := &rebuiltSite{"10.0.1.", 100}
+			site := &rebuiltSite{"10.0.1.", 100, tt.isFirewalled}
 			if tt.wasRestored {
 				site.revision += restoreGap
 			}
@@ -338,7 +347,7 @@ func TestRebuiltCluster(t *testing.T) {
 			if c, _ := start(); !slices.Contains(c.urls, oldNode) {
 				t.Fatalf("%+v: got the addresses %q, want those of the nodes too", tt, c.urls)
 			}
-			*site = rebuiltSite{"10.0.2.", 5}
+			*site = rebuiltSite{"10.0.2.", 5, tt.isFirewalled}
 			c, stored := start()
 			if tt.wasRestored {
 				if c, _ = start(); !slices.Contains(c.urls, oldNode) {

@@ -515,6 +515,12 @@ func (c *apiClient) dropReplacedNodes(given, discovered []string) {
 	current := slices.Concat(given, discovered)
 	gone := withoutStrings(c.urls, current)
 	c.urls = uniqueStrings(withoutStrings(c.urls, gone), current) // the node that has responded stays first
+
+	// If the only given address has responded, no address is left at which the old cluster could return.
+	// Do not wait for the new nodes to confirm that: a firewall may hide them.
+	if slices.Equal(given, c.urls[:1]) {
+		c.cluster.endFallback()
+	}
 }
 
 // discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it

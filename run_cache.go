@@ -50,10 +50,10 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references, sk
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
 		return nil, err
 	}
+	refreshNodes() // may end a fallback, which the cache must record
 	if err := c.writeCache(namespaces, ls); err != nil {
 		warnf(cacheWarning, err)
 	}
-	refreshNodes()
 	ls.decrypt()
 	return ls, nil
 }
@@ -173,8 +173,8 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 		}
 		c.dropReplacedNodes(given, nodes)
 		c.urls = uniqueStrings(c.urls, nodes)
-		if pathErr == nil { // an unwritable cache has been reported
-			replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, latest) })
+		if pathErr == nil {
+			writeCacheFile(path, latest) // initialLayers reports an unwritable cache
 		}
 	}
 }
@@ -268,15 +268,19 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 			l.Values, _, _ = processNaming.variables(l.Entries)
 		}
 		for _, path := range paths {
-			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-				return err
-			}
-			if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, l) }); err != nil {
+			if err := writeCacheFile(path, l); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+func writeCacheFile(path string, contents any) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	return replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, contents) })
 }
 
 func (c *apiClient) evictCache(namespaces references, service ...string) {
