@@ -102,8 +102,13 @@ func (r programReport) isRolling() bool { return rollingID.MatchString(r.ID) }
 // header encodes the report for the Confman-Running header, as JSON with non-ASCII escaped.
 func (r programReport) header() string {
 	data, _ := json.Marshal(r, replaceInvalidUTF8) // cannot fail for these field types
+	return escapeNonASCII(string(data))
+}
+
+// escapeNonASCII rewrites JSON, or the inside of a JSON string, so that it has only ASCII.
+func escapeNonASCII(text string) string {
 	var b strings.Builder
-	for _, unit := range utf16.Encode([]rune(string(data))) {
+	for _, unit := range utf16.Encode([]rune(text)) {
 		if unit <= unicode.MaxASCII {
 			b.WriteByte(byte(unit))
 		} else {

@@ -75,6 +75,23 @@ func TestWine(t *testing.T) {
 		}
 	})
 
+	t.Run("mask", func(t *testing.T) {
+		s.writeText("leak.bat", "@echo out %PASSWORD%\r\n@echo err %PASSWORD%>&2\r\n@echo end\r\n@exit 3\r\n")
+		const command = "confman.exe run -once -mask web -- cmd /c leak.bat"
+		const run = "wine " + command
+		s.writeText("both.bat", "@"+command+" 2>&1\r\n") // Wine turns the 2>&1 of sh into unrelated handles
+		for script, want := range map[string]string{
+			"wine cmd /c '" + command + " >both 2>&1' || echo $?; cat both": "3 out [secret] err [secret] end",
+			"wine cmd /c both.bat | cat":                                    "out [secret] err [secret] end",
+			"{ " + run + " | cat >out; } 2>&1 | cat >err; cat out":          "out [secret] end",
+			"{ " + run + " | cat >out; } 2>&1 | cut -d: -f1":                "err [secret] confman",
+		} {
+			if got := strings.Join(strings.Fields(s.output(t, script)), " "); got != want {
+				t.Errorf("%s: got %q, want %q", script, got, want)
+			}
+		}
+	})
+
 	t.Run("ACL", func(t *testing.T) { // Wine stores it as a mode, in which the group shares the owner's access
 		for _, args := range []string{"export web -o f.json", "run -once -file f.json web", "backup f.json"} {
 			write := "wine confman.exe " + args + " >/dev/null 2>&1; stat -c %A f.json\n"

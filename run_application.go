@@ -35,6 +35,7 @@ type application struct {
 	stopSignal  syscall.Signal // asks the child to exit
 	killTimeout time.Duration
 	notices     *noticeQueue
+	mask        *masker
 	systemd     *systemdProxy // set by open
 	onStart     func()        // called just before each child starts
 
@@ -64,6 +65,7 @@ func (a *application) start(env map[string]string, signals signalInbox) error {
 	a.isDraining = false
 	a.killTimer, a.interruptTimer = nil, nil
 	cmd := newCommand(a.command, env)
+	cmd.Stdout, cmd.Stderr = a.mask.streams()
 	a.systemd.prepare(cmd)
 	a.onStart()
 
@@ -184,6 +186,15 @@ func (a *application) enterStopping(sig syscall.Signal) {
 	a.stopRequestAt = time.Now()
 }
 
+// stopGroup passes a request to stop on to what a job has left in its own process group. The request may
+// have been for the whole group of the supervisor, as when CI cancels a step, and a shell does not
+// forward it.
+func (a *application) stopGroup() {
+	if a.phase == phaseStopping && !a.child.sharesGroup {
+		signalProcess(-a.child.pid(), a.stopRequest)
+	}
+}
+
 // noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.
 func (a *application) noteSlowStop() {
 	a.notices.add("still waiting for the application, %v after its stop signal; a start script must run the server with exec", a.killTimeout)
@@ -262,11 +273,13 @@ func (b signalInbox) stopSignals() []os.Signal {
 	return slices.DeleteFunc(all, func(sig os.Signal) bool { return slices.Contains(b.ignored, sig) })
 }
 
+func (b signalInbox) isStop(sig os.Signal) bool { return slices.Contains(b.stopSignals(), sig) }
+
 // pendingStop drains the signals that arrived while no child was running. If one of them asks the
 // supervisor to exit, it is returned as a signalError.
 func (b signalInbox) pendingStop() error {
 	for len(b.received) > 0 {
-		if sig := <-b.received; slices.Contains(b.stopSignals(), sig) {
+		if sig := <-b.received; b.isStop(sig) {
 			return signalError(sig.(syscall.Signal))
 		}
 	}

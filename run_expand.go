@@ -118,12 +118,23 @@ func (ls layers) expandEnv(o *output) error {
 	}
 	o.notes = append(o.notes, m.notes...)
 	o.substitutions = m.substitutions
+	o.expandedSecrets = m.secretStrings()
 	o.limited = map[string]bool{}
 	for name, v := range m.values {
 		o.env[name] = v.Value
 		o.limited[name] = v.isLimited
 	}
 	return nil
+}
+
+// secretStrings returns the merged values that are secret, and of a kind that -expand can change.
+func (m *merger) secretStrings() (secrets []string) {
+	for _, v := range m.values {
+		if v.isSecret && v.Type == "string" && !v.isField {
+			secrets = append(secrets, v.Value)
+		}
+	}
+	return secrets
 }
 
 // assignmentNotes warns about each variable that a command assigns with "env" after -expand has

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -311,6 +312,7 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 		line      string            // typed into the shell
 		stages    []stage
 		isService bool // a change would restart it, so none is made
+		needsTTY  bool // as its output, which -mask replaces with a pipe
 	}{
 		{name: "a dump into a file", line: `$RUN sh -c 'echo 1; ready; go; echo 2' >dump; note $(cat dump)`},
 		{name: "a dump that fails", line: `$RUN sh -c 'echo 1; ready; go; exit 3' >dump || note $? $(cat dump)`},
@@ -331,10 +333,10 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 				note next $?; wait`},
 			line: `bash script`, stages: []stage{{"ready", "\x03"}, {"second", ""}}},
 		{name: "into less", needs: "less", line: `$RUN sh -c 'seq 100; ready; go; seq 100' | less`, stages: []stage{{"ready", "Gq"}}},
-		{name: "bash", line: `$RUN bash --norc -i`, stages: []stage{{"", "ready\n"}, {"ready", "note $((6*7))\nexit 5\n"}}},
-		{name: "python3", needs: "python3", line: `$RUN python3 -q`,
+		{name: "bash", needsTTY: true, line: `$RUN bash --norc -i`, stages: []stage{{"", "ready\n"}, {"ready", "note $((6*7))\nexit 5\n"}}},
+		{name: "python3", needs: "python3", needsTTY: true, line: `$RUN python3 -q`,
 			stages: []stage{{"", "import os; x = os.system('ready')\n"}, {"ready", "x = os.system(f'note {6*7}')\nexit(6)\n"}}},
-		{name: "vi", needs: "vi", line: `$RUN vi text; note $(cat text)`, stages: []stage{{"", ":silent !ready\n"}, {"ready", "ihello\x1b:wq\n"}}},
+		{name: "vi", needs: "vi", needsTTY: true, line: `$RUN vi text; note $(cat text)`, stages: []stage{{"", ":silent !ready\n"}, {"ready", "ihello\x1b:wq\n"}}},
 		// The loop must not fork, because dash hangs if Ctrl-Z arrives during a fork.
 		{name: "Ctrl-Z and fg", isService: true, line: `$RUN sh -c 'echo ready >>notes; until [ -e gone ]; do :; done; note done'`,
 			stages: []stage{{"ready", "\x1a"}, {"prompt 148", "fg\n"}}},
@@ -350,7 +352,12 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 			c.nodes[0].put(t, ns, "LEVEL", "1")
 			s := newShell(t, adminKey, c.nodes...)
 			var results [][]string
-			for _, run := range []string{"", "confman run " + ns + " --"} {
+			supervised := "confman run " + ns + " --"
+			runs := []string{"", supervised}
+			if !test.needsTTY {
+				runs = append(runs, "confman run -once -mask "+ns+" --")
+			}
+			for _, run := range runs {
 				term := s.newTerminalSession(run)
 				for name, text := range test.files {
 					writeFile(t, filepath.Join(term.dir, name), text)
@@ -358,7 +365,7 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 				term.waitForNote("prompt 0")
 				term.typeKeys(test.line + "\n")
 				change := func() {
-					if run == "" || test.isService {
+					if run != supervised || test.isService {
 						return
 					}
 					c.nodes[0].waitForState(t, ns, stateNextStart) // it may be slow to take the terminal
@@ -395,7 +402,9 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 				}
 				results = append(results, notes)
 			}
-			same(t, "notes under confman run", results[0], results[1])
+			for i := 1; i < len(runs); i++ {
+				same(t, "notes under "+runs[i], results[0], results[i])
+			}
 		})
 	}
 }
@@ -442,13 +451,14 @@ while 1: time.sleep(1)'`
 		{"extra file descriptors", `$RUN sh -c 'cat <&3; echo 2 >&4' 3<input 4>output; note $? $(cat output)`},
 		{"pipes", `echo 1 | $RUN cat | $RUN sh -c 'read a; note $a'; note ${PIPESTATUS[*]}`},
 		{"yes into head", `$RUN yes | head -n 1; note ${PIPESTATUS[*]}`},
+		{"a silent writer into head", `echo 1 >log; $RUN tail -f log | head -n 1; note ${PIPESTATUS[*]}`},
 		{"exit status 143", `$RUN sh -c 'exit 143'; note $?`},
 		{"limits and arguments", `umask 027; ulimit -n 500; $RUN sh -c 'note $(umask) $(ulimit -n) $0 "$@"' name "a  b" ""; note $?`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			var results [][]string
-			for _, run := range []string{"", "confman run run-scripts --"} {
+			for _, run := range []string{"", "confman run run-scripts --", "confman run -once -mask run-scripts --"} {
 				term := &terminalSession{tb: t, dir: t.TempDir()}
 				writeFile(t, filepath.Join(term.dir, "input"), "1\n")
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -465,6 +475,7 @@ while 1: time.sleep(1)'`
 				results = append(results, term.readNotes())
 			}
 			same(t, "notes under confman run", results[0], results[1])
+			same(t, "notes with -mask", results[0], results[2])
 		})
 	}
 }
@@ -988,6 +999,67 @@ func TestRunSecrets(t *testing.T) {
 	if got := app.errorOutput(); strings.Contains(got, "starting with") {
 		t.Errorf("without the private key: got %q, want no start", got)
 	}
+}
+
+// TestMaskExceptions checks -mask against what real runtimes print about a password, in whichever form.
+func TestMaskExceptions(t *testing.T) {
+	t.Parallel()
+	const password = `Left p@ss/w"é<&'(\Right`
+	inURL := url.UserPassword("shop", password).String()
+	s := newMaskShell(t, sharedNode(t), "mask-exceptions", map[string]string{
+		"PASSWORD":     password,
+		"DATABASE_URL": "postgres://" + strings.Replace(inURL, "Left", "Left2", 1) + "@db:port/shop",
+		"ACCOUNT":      `{"user":"shop","password":"Left3-Right"}`,
+	})
+	for _, command := range [][]string{
+		{"node", "-e", `new URL(process.env.DATABASE_URL)`},
+		{"node", "-e", `throw new Error(JSON.stringify({password: process.env.PASSWORD}))`},
+		{"node", "-e", `throw new Error("GET /?p=" + encodeURIComponent(process.env.PASSWORD))`},
+		{"node", "-e", `throw Object.assign(new Error("refused"), {config: JSON.parse(process.env.ACCOUNT)})`},
+		{"python3", "-c", `import os; int(os.environ["DATABASE_URL"])`},
+		{"python3", "-c", `import os, json; raise Exception(json.dumps(os.environ["PASSWORD"]))`},
+		{"python3", "-c", `import os, urllib.parse as p; raise Exception(p.quote(os.environ["PASSWORD"]), p.quote_plus(os.environ["PASSWORD"]))`},
+		{"python3", "-c", `import os, urllib.parse as p; raise Exception(p.unquote(p.urlsplit(os.environ["DATABASE_URL"]).password))`},
+		{"php", "-r", `throw new Exception(json_encode(getenv("PASSWORD")));`},
+	} {
+		requireTool(t, command[0])
+		args := append([]string{"mask-exceptions", "--"}, command...)
+		wantCode, stdout, stderr := s.run("", append([]string{"run", "-once"}, args...)...)
+		if wantCode == 0 || !strings.Contains(stdout+stderr, "Right") {
+			t.Errorf("%q without -mask: got status %d and %s; want an exception with the password", command, wantCode, stdout+stderr)
+		}
+		code, stdout, stderr := s.run("", append([]string{"run", "-once", "-mask"}, args...)...)
+		out := stdout + stderr
+		if code != wantCode || !strings.Contains(out, maskText) || regexp.MustCompile("Left|Right").MatchString(out) {
+			t.Errorf("%q: got status %d and %s; want %d and no part of the password", command, code, out, wantCode)
+		}
+	}
+}
+
+// TestMaskMemory checks that the peak memory of -mask is the same after 16 MiB of output as after a line
+// of 1 GiB, which often seems to begin a secret.
+func TestMaskMemory(t *testing.T) {
+	t.Parallel()
+	s := newMaskShell(t, sharedNode(t), "mask-memory", map[string]string{"PASSWORD": "abababababab!"})
+	const script = `
+import os, re, sys
+def write(mebibytes):
+    for _ in range(mebibytes):
+        os.write(1, b"x" * ((1 << 20) - 1024) + b"ab" * 512)
+    print(re.search(r"VmHWM:\s*(\d+)", open(f"/proc/{os.getppid()}/status").read())[1], file=sys.stderr)
+write(16)
+write(1024)`
+	var stderr strings.Builder
+	cmd := s.command("run", "-once", "-mask", "mask-memory", "--", requireTool(t, "python3"), "-c", script)
+	cmd.Stderr = &stderr
+	if err := cmd.Run(); err != nil {
+		t.Fatalf("%v: %s", err, &stderr)
+	}
+	var before, after int
+	if _, err := fmt.Sscan(errorText(stderr.String()), &before, &after); err != nil || after > before+16<<10 {
+		t.Errorf("got %q (%v), want two peaks in KiB that are close", &stderr, err)
+	}
+	t.Logf("peak memory: %d KiB, then %d KiB", before, after)
 }
 
 // TestRunRollsBackFailedChange checks that a child that fails after a change is restarted with its

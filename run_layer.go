@@ -193,6 +193,25 @@ func tryDecrypt(v typedValue) typedValue {
 	return v
 }
 
+// secrets returns the plaintext of the secrets that decrypt has decrypted, named as by storedValues.
+func (l layer) secrets() map[string]string {
+	plaintexts := map[string]string{} // by stored value
+	for name, text := range l.decrypted {
+		plaintexts[l.Values[name]] = text
+	}
+	for key, v := range l.keys {
+		plaintexts[l.Entries[key].Value] = v.text()
+	}
+	secrets := map[string]string{}
+	for key, stored := range l.storedValues() {
+		text, isSupplied := plaintexts[stored]
+		if isSupplied && isEncrypted(stored) && text != stored {
+			secrets[key] = text
+		}
+	}
+	return secrets
+}
+
 // revision returns the revision of the namespace, or 0 if it was deleted.
 func (l layer) revision() uint64 { return namespaceVersion{etag: l.ETag}.lastChange() }
 

@@ -112,8 +112,9 @@ type output struct {
 	notes []string                // warnings about the merge
 	err   error                   // why it is incomplete
 
-	limited       map[string]bool // with -expand, the variables that hold text from a layer under -allow
-	substitutions []substitution  // made by -expand
+	limited         map[string]bool // with -expand, the variables that hold text from a layer under -allow
+	substitutions   []substitution  // made by -expand
+	expandedSecrets []string        // with -expand, the strings that are or take in a secret
 }
 
 // output merges the layers, which must have been decrypted.
@@ -138,6 +139,7 @@ func (ls layers) output() output {
 		o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values))
 		if o.err == nil && d.expand {
 			o.err = ls.expand(m, byKey, path == "")
+			o.expandedSecrets = append(o.expandedSecrets, m.secretStrings()...)
 		}
 		if o.err == nil {
 			values, o.err = m.typedValues()

@@ -5,6 +5,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -199,6 +200,27 @@ func terminalMode() (canonical, echo bool) {
 func isAppendMode(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_APPEND != 0
+}
+
+// isSameStream reports whether two standard streams lead to one file, pipe or terminal.
+func isSameStream(a, b *os.File) bool {
+	infoA, errA := a.Stat()
+	infoB, errB := b.Stat()
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}
+
+// isBrokenPipe reports whether a write has failed because its reader has exited.
+func isBrokenPipe(err error) bool { return errors.Is(err, syscall.EPIPE) }
+
+// awaitReaderExit blocks until a pipe or a socket has lost its reader, possibly forever. It returns false
+// if it cannot tell.
+func awaitReaderExit(f *os.File) bool {
+	fds := []unix.PollFd{{Fd: int32(f.Fd())}}
+	for {
+		if _, err := unix.Poll(fds, -1); err != unix.EINTR {
+			return fds[0].Revents&(unix.POLLERR|unix.POLLHUP) != 0
+		}
+	}
 }
 
 // A jobObject exists only on Windows.

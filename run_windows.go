@@ -62,6 +62,30 @@ func isAppendMode(f *os.File) bool {
 	return err == nil && offset > 0
 }
 
+var compareObjectHandles = windows.NewLazySystemDLL("kernelbase.dll").NewProc("CompareObjectHandles")
+
+func isSameStream(a, b *os.File) bool {
+	if isTerminal(a) && isTerminal(b) {
+		return true
+	}
+	infoA, errA := a.Stat()
+	infoB, errB := b.Stat()
+	if errA == nil && errB == nil && infoA.Mode().IsRegular() { // for SameFile, all pipes are the same
+		return os.SameFile(infoA, infoB)
+	}
+	if compareObjectHandles.Find() != nil {
+		return false
+	}
+	isSame, _, _ := compareObjectHandles.Call(a.Fd(), b.Fd())
+	return int32(isSame) != 0
+}
+
+func isBrokenPipe(err error) bool {
+	return errors.Is(err, windows.ERROR_BROKEN_PIPE) || errors.Is(err, windows.ERROR_NO_DATA)
+}
+
+func awaitReaderExit(*os.File) bool { return false }
+
 // groupShimName is the argv[0] that makes this binary act as the root of the child's process group.
 // Ctrl-Break can only be sent to a whole group, and a new group ignores Ctrl-C until its root
 // enables it. The name must not change, because the executable may be upgraded under a running
