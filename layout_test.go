@@ -64,9 +64,6 @@ func TestCommandsUseClient(t *testing.T) {
 		if file == "run_probe.go" { // its request goes to the application
 			found = withoutStrings(found, []string{"http", "url"})
 		}
-		if file == "run_mask.go" { // it only escapes text
-			found = withoutStrings(found, []string{"url"})
-		}
 		if len(found) > 0 {
 			t.Errorf("%s uses %v; add a method to client.go instead", file, found)
 		}

@@ -31,13 +31,14 @@ func (p phase) isStopping() bool { return p == phaseInterrupted || p == phaseSto
 // An application is one child after another. That of a sidecar has no child, and stays in
 // phaseRunning.
 type application struct {
-	command     []string
-	stopSignal  syscall.Signal // asks the child to exit
-	killTimeout time.Duration
-	notices     *noticeQueue
-	mask        *masker
-	systemd     *systemdProxy // set by open
-	onStart     func()        // called just before each child starts
+	command      []string
+	stopSignal   syscall.Signal // asks the child to exit
+	killTimeout  time.Duration
+	notices      *noticeQueue
+	mask         *masker
+	replacesExec bool          // it is a job, and the supervisor stays only for -mask
+	systemd      *systemdProxy // set by open
+	onStart      func()        // called just before each child starts
 
 	child          *child
 	phase          phase
@@ -70,7 +71,7 @@ func (a *application) start(env map[string]string, signals signalInbox) error {
 	a.onStart()
 
 	signals.restoreIgnored()
-	child, err := startChild(cmd, a.stopSignal)
+	child, err := startChild(cmd, a.stopSignal, a.replacesExec)
 	signals.catchAll()
 	if err != nil {
 		return reportStartError(a.command[0], cmd.Path, err)
@@ -121,7 +122,8 @@ func (a *application) kill() {
 // forward passes a signal that the supervisor received on to the child. SIGTERM becomes its stop
 // signal.
 func (a *application) forward(sig syscall.Signal) {
-	if sig == a.stopRequest && time.Since(a.stopRequestAt) < signalRepeatWindow {
+	isRepeat := sig == a.stopRequest && time.Since(a.stopRequestAt) < signalRepeatWindow
+	if isRepeat && !a.replacesExec {
 		return
 	}
 	if !slices.Contains(terminalSignals, sig) {
@@ -186,15 +188,6 @@ func (a *application) enterStopping(sig syscall.Signal) {
 	a.stopRequestAt = time.Now()
 }
 
-// stopGroup passes a request to stop on to what a job has left in its own process group. The request may
-// have been for the whole group of the supervisor, as when CI cancels a step, and a shell does not
-// forward it.
-func (a *application) stopGroup() {
-	if a.phase == phaseStopping && !a.child.sharesGroup {
-		signalProcess(-a.child.pid(), a.stopRequest)
-	}
-}
-
 // noteSlowStop explains why the supervisor has not exited. A shell ignores some stop signals.
 func (a *application) noteSlowStop() {
 	a.notices.add("still waiting for the application, %v after its stop signal; a start script must run the server with exec", a.killTimeout)
@@ -208,7 +201,7 @@ func (a *application) resume() { a.phase, a.interruptTimer = phaseRunning, nil }
 
 // followSuspension suspends the supervisor if Ctrl-Z has suspended the child.
 func (a *application) followSuspension() {
-	if a.child.sharesGroup {
+	if a.child.sharesGroup && hasTerminal() {
 		suspendWithChild(a.child.pid())
 	}
 }
@@ -273,13 +266,17 @@ func (b signalInbox) stopSignals() []os.Signal {
 	return slices.DeleteFunc(all, func(sig os.Signal) bool { return slices.Contains(b.ignored, sig) })
 }
 
-func (b signalInbox) isStop(sig os.Signal) bool { return slices.Contains(b.stopSignals(), sig) }
+// endsCommand reports whether a signal is one by which users end a command.
+func (b signalInbox) endsCommand(sig os.Signal) bool {
+	isHangup := sig == syscall.SIGHUP && !slices.Contains(b.ignored, sig)
+	return isHangup || slices.Contains(b.stopSignals(), sig)
+}
 
 // pendingStop drains the signals that arrived while no child was running. If one of them asks the
 // supervisor to exit, it is returned as a signalError.
 func (b signalInbox) pendingStop() error {
 	for len(b.received) > 0 {
-		if sig := <-b.received; b.isStop(sig) {
+		if sig := <-b.received; slices.Contains(b.stopSignals(), sig) {
 			return signalError(sig.(syscall.Signal))
 		}
 	}

@@ -24,7 +24,7 @@ type child struct {
 	cmd         *exec.Cmd
 	exited      chan struct{} // closed when the process has exited
 	exitedAt    time.Time     // set before that
-	sharesGroup bool          // it is in the supervisor's process group
+	sharesGroup bool          // it has started in the supervisor's process group
 	suSessions  []int         // on Linux, those that su or runuser has started for it; see descendants
 	jobObject   jobObject     // on Windows, holds it and its descendants
 	lifeline    lifeline      // on Linux, ties its process group to the supervisor
@@ -112,15 +112,23 @@ func lookPathIn(path, command string) string {
 //
 // So does a server that stops on SIGWINCH or SIGQUIT. Otherwise a resize would stop it, and the
 // supervisor could not tell whether the terminal has sent it a SIGQUIT already.
-func startChild(cmd *exec.Cmd, stopSignal syscall.Signal) (*child, error) {
+//
+// With replacesExec, the child always stays in the group, so that a signal to the group reaches its
+// descendants too, as when CI cancels a script. Without a terminal, this process leaves the group
+// instead.
+func startChild(cmd *exec.Cmd, stopSignal syscall.Signal, replacesExec bool) (*child, error) {
 	needsOwnGroup := stopSignal == syscall.SIGQUIT || isResize(stopSignal)
 	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal() && !needsOwnGroup}
+	c.sharesGroup = c.sharesGroup || replacesExec
 	setProcAttr(cmd, !c.sharesGroup)
 	if err := c.start(); err != nil {
 		return nil, err
 	}
 	if !c.sharesGroup {
 		c.lifeline = newLifeline(c.pid())
+	}
+	if replacesExec && !hasTerminal() {
+		leaveProcessGroup()
 	}
 	go func() {
 		cmd.Wait()

@@ -203,7 +203,7 @@ func TestRunKillsDescendants(t *testing.T) {
 
 	// SIGTERM cancels the kill timer of a restart in progress, because the sender now controls the
 	// timeout.
-	child, err := startChild(newCommand([]string{"true"}, nil), syscall.SIGTERM)
+	child, err := startChild(newCommand([]string{"true"}, nil), syscall.SIGTERM, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -1004,7 +1004,7 @@ func TestRunSecrets(t *testing.T) {
 // TestMaskExceptions checks -mask against what real runtimes print about a password, in whichever form.
 func TestMaskExceptions(t *testing.T) {
 	t.Parallel()
-	const password = `Left p@ss/w"é<&'(\Right`
+	const password = `Left p@ss/w"é<&'(~*!+=$,;:#?^|[{%\Right`
 	inURL := url.UserPassword("shop", password).String()
 	s := newMaskShell(t, sharedNode(t), "mask-exceptions", map[string]string{
 		"PASSWORD":     password,
@@ -1015,12 +1015,14 @@ func TestMaskExceptions(t *testing.T) {
 		{"node", "-e", `new URL(process.env.DATABASE_URL)`},
 		{"node", "-e", `throw new Error(JSON.stringify({password: process.env.PASSWORD}))`},
 		{"node", "-e", `throw new Error("GET /?p=" + encodeURIComponent(process.env.PASSWORD))`},
+		{"node", "-e", `throw new Error(new URLSearchParams({p: process.env.PASSWORD}) + " " + encodeURI(process.env.PASSWORD))`},
+		{"node", "-e", `const u = new URL("postgres://shop@db"); u.password = process.env.PASSWORD; throw new Error(u.href)`},
 		{"node", "-e", `throw Object.assign(new Error("refused"), {config: JSON.parse(process.env.ACCOUNT)})`},
 		{"python3", "-c", `import os; int(os.environ["DATABASE_URL"])`},
 		{"python3", "-c", `import os, json; raise Exception(json.dumps(os.environ["PASSWORD"]))`},
 		{"python3", "-c", `import os, urllib.parse as p; raise Exception(p.quote(os.environ["PASSWORD"]), p.quote_plus(os.environ["PASSWORD"]))`},
 		{"python3", "-c", `import os, urllib.parse as p; raise Exception(p.unquote(p.urlsplit(os.environ["DATABASE_URL"]).password))`},
-		{"php", "-r", `throw new Exception(json_encode(getenv("PASSWORD")));`},
+		{"php", "-r", `throw new Exception(json_encode(getenv("PASSWORD")) . urlencode(getenv("PASSWORD")));`},
 	} {
 		requireTool(t, command[0])
 		args := append([]string{"mask-exceptions", "--"}, command...)

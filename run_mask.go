@@ -7,10 +7,10 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"regexp"
 	"slices"
@@ -35,7 +35,6 @@ const (
 // nil.
 type masker struct {
 	stdout, stderr *maskedStream // the same if both lead to one file, which keeps their order
-	copying        sync.WaitGroup
 
 	credentials credentials
 	index       atomic.Pointer[maskIndex] // only grows, because a log may still quote a former secret
@@ -118,28 +117,61 @@ func secretLines(secret string) (lines []string) {
 	return lines
 }
 
-var (
-	escapeHTMLInJSON = strings.NewReplacer("<", `\u003c`, ">", `\u003e`, "&", `\u0026`)
-	unescapeURIMarks = strings.NewReplacer("%21", "!", "%27", "'", "%28", "(", "%29", ")", "%2A", "*")
-)
+var escapeHTMLInJSON = strings.NewReplacer("<", `\u003c`, ">", `\u003e`, "&", `\u0026`)
+
+// keptInURLs has the punctuation that each common URL encoder leaves as it is.
+var keptInURLs = []string{
+	"-_.~",                 // RFC 3986
+	"-_.",                  // PHP's urlencode
+	"-_.*",                 // URLSearchParams, and Java's URLEncoder
+	"-_.~/",                // Python's quote
+	"-_.~!'()*",            // encodeURIComponent
+	"-_.~!'()*$&+,;=/?:@#", // encodeURI
+	"-_.~!'()*$&+,%",       // the password of JavaScript's URL
+	"-_.~$&+,;=",           // that of Go's
+}
 
 // escapedForms returns a text, and what common libraries write for it in JSON and in a URL.
 func escapedForms(text string) []string {
 	quoted, _ := jsontext.AppendQuote(nil, text) // after an error, it has U+FFFD for invalid UTF-8
 	inJSON := string(quoted[1 : len(quoted)-1])
 	inASCII := escapeNonASCII(inJSON)
-	inQuery := url.QueryEscape(text)
-	inURL := strings.ReplaceAll(inQuery, "+", "%20")
-	return uniqueStrings([]string{
+	forms := []string{
 		text,
 		inJSON,
 		escapeHTMLInJSON.Replace(inJSON),       // Go
 		inASCII,                                // Python
 		strings.ReplaceAll(inASCII, "/", `\/`), // PHP
-		inQuery,
-		inURL,
-		strings.ReplaceAll(inURL, "%2F", "/"), // Python
-		unescapeURIMarks.Replace(inURL),       // JavaScript
+	}
+	for _, kept := range keptInURLs {
+		inURL := percentEncode(text, kept)
+		inForm := strings.ReplaceAll(percentEncode(text, kept+" "), " ", "+")
+		forms = append(forms, inURL, inForm)
+	}
+	return uniqueStrings(forms)
+}
+
+// percentEncode escapes all bytes but letters, digits and those in kept.
+func percentEncode(text, kept string) string {
+	kept += "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+	var b []byte
+	for _, c := range []byte(text) {
+		if strings.IndexByte(kept, c) >= 0 {
+			b = append(b, c)
+		} else {
+			b = fmt.Appendf(b, "%%%02X", c)
+		}
+	}
+	return string(b)
+}
+
+var percentEscape = regexp.MustCompile(`%[[:xdigit:]]{2}`)
+
+// percentDecode leaves an invalid escape as it is, as Python does.
+func percentDecode(text string) string {
+	return percentEscape.ReplaceAllStringFunc(text, func(escape string) string {
+		b, _ := hex.DecodeString(escape[1:]) // the pattern has checked it
+		return string(b)
 	})
 }
 
@@ -154,10 +186,7 @@ var urlPasswordPatterns = []*regexp.Regexp{
 func urlPasswords(text string) (passwords []string) {
 	for _, pattern := range urlPasswordPatterns {
 		for _, match := range pattern.FindAllStringSubmatch(text, -1) {
-			passwords = append(passwords, match[1])
-			if decoded, err := url.PathUnescape(match[1]); err == nil {
-				passwords = append(passwords, decoded)
-			}
+			passwords = append(passwords, match[1], percentDecode(match[1]))
 		}
 	}
 	return uniqueStrings(passwords)
@@ -322,9 +351,11 @@ type maskedStream struct {
 	from, to *os.File
 	index    *atomic.Pointer[maskIndex]
 
-	isEnding  atomic.Bool // endMark is in the pipe, or about to be
+	ending chan time.Duration // has the argument of end before endMark is in the pipe
+	done   chan struct{}      // closed when nothing more will be written
+
 	hasMasked atomic.Bool
-	wasCutOff atomic.Bool // a background process has outlasted maskPatience
+	wasCutOff atomic.Bool // a background process has kept the pipe open for too long
 	hasFailed atomic.Bool // some output could not be written
 }
 
@@ -337,14 +368,18 @@ func (m *masker) startStream(to *os.File) (*maskedStream, error) {
 	if err != nil {
 		return nil, fmt.Errorf("-mask: %w", err)
 	}
-	s := &maskedStream{input: input, from: from, to: to, index: &m.index}
-	m.copying.Go(func() {
+	s := &maskedStream{
+		input: input, from: from, to: to, index: &m.index,
+		ending: make(chan time.Duration, 1), done: make(chan struct{}),
+	}
+	go func() {
+		defer close(s.done)
 		defer from.Close() // the next write of a child then fails, as with "| head"
 		if err := s.copy(); err != nil && !isBrokenPipe(err) {
 			s.hasFailed.Store(true)
 			warnf("cannot write the command's output: %v", err)
 		}
-	})
+	}()
 	if isPipeOrSocket(to) {
 		go func() { // a child such as "tail -f" notices this without writing
 			if awaitReaderExit(to) {
@@ -360,14 +395,14 @@ func (s *maskedStream) copy() error {
 	var filter maskFilter
 	var out []byte
 	buffer := make([]byte, 64<<10)
-	hasEnded := false
 	for {
 		size, readErr := s.from.Read(buffer)
 		chunk := buffer[:size]
-		isEnd := !hasEnded && s.isEnding.Load()
-		if isEnd {
+		select {
+		case patience := <-s.ending:
 			chunk = readToEndMark(chunk, s.from)
-			hasEnded = true
+			chunk, readErr = s.readAhead(chunk, patience)
+		default:
 		}
 
 		out = filter.appendMasked(out[:0], s.index.Load(), chunk, readErr != nil)
@@ -377,9 +412,6 @@ func (s *maskedStream) copy() error {
 		}
 		if readErr != nil {
 			return nil
-		}
-		if isEnd {
-			defer time.AfterFunc(maskPatience, s.cutOff).Stop()
 		}
 	}
 }
@@ -400,16 +432,42 @@ func readToEndMark(start []byte, r io.Reader) []byte {
 	}
 }
 
-func (s *maskedStream) cutOff() {
-	s.wasCutOff.Store(true)
-	s.from.Close()
+// readAhead gives background processes some time to close the pipe. It appends the start of their
+// output to b, so that a slow reader does not cut off a filter such as tee, which is about to exit.
+func (s *maskedStream) readAhead(b []byte, patience time.Duration) ([]byte, error) {
+	const limit = 256 << 10
+	cutOff := time.AfterFunc(patience, func() {
+		s.wasCutOff.Store(true)
+		s.from.Close()
+	})
+	all := bytes.NewBuffer(b)
+	_, err := io.CopyN(all, s.from, limit)
+	if err != nil {
+		cutOff.Stop()
+	}
+	return all.Bytes(), err
 }
 
-// end makes copy return once it has written what the children have.
-func (s *maskedStream) end() {
-	s.isEnding.Store(true)
+// end waits until the output of the children has been written. Background processes then have the time of
+// patience.
+func (s *maskedStream) end(patience time.Duration) {
+	s.ending <- patience
 	s.input.Write(endMark()) // fails only if nothing reads the pipe any more
 	s.input.Close()
+	<-s.done
+}
+
+// endStreams ends standard error last, because a filter keeps it open while it waits for a slow reader of
+// standard output.
+func (m *masker) endStreams() {
+	m.stdout.end(maskPatience)
+	switch {
+	case m.stderr == m.stdout:
+	case m.stdout.wasCutOff.Load():
+		m.stderr.end(0)
+	default:
+		m.stderr.end(maskPatience)
+	}
 }
 
 // writeBlocking writes b even if another process has put the file in nonblocking mode, as a child that
@@ -428,13 +486,10 @@ func writeBlocking(f *os.File, b []byte) error {
 }
 
 // finish writes the rest of the output. result is what the supervisor would exit with, and finish returns
-// what it must exit with. The wait for a slow reader is unlimited unless a signal asks for the exit.
+// what it must exit with. It waits for a slow reader until timeout, which may be nil, or until a signal.
 func (m *masker) finish(result error, signals signalInbox, timeout <-chan time.Time) error {
 	if m == nil {
 		return result
-	}
-	for _, s := range slices.Compact([]*maskedStream{m.stdout, m.stderr}) {
-		m.copying.Go(s.end)
 	}
 	isComplete, sig := m.wait(result, signals, timeout)
 	if m.stdout != m.stderr && m.stdout.hasMasked.Load() {
@@ -443,10 +498,11 @@ func (m *masker) finish(result error, signals signalInbox, timeout <-chan time.T
 	switch {
 	case sig != nil:
 		return signalError(sig.(syscall.Signal))
+	case !isComplete && isSignalError(result): // a warning might wait for the same reader
 	case !isComplete:
 		warnf("dropping the rest of the command's output, which its reader has not accepted")
 	case m.stdout.wasCutOff.Load() || m.stderr.wasCutOff.Load():
-		warnf("a background process still has the command's output open, and may die when it next writes; redirect its output to a file")
+		warnf("a background process still uses the command's output; what it writes from now on is lost and may kill it, so redirect it to a file")
 	}
 
 	isLost := !isComplete || m.stdout.hasFailed.Load() || m.stderr.hasFailed.Load()
@@ -457,17 +513,17 @@ func (m *masker) finish(result error, signals signalInbox, timeout <-chan time.T
 	return result
 }
 
-// wait waits for the streams. If it gives up because a signal has arrived meanwhile, it returns that.
+// wait calls endStreams. If it gives up because a signal has arrived meanwhile, it returns that.
 func (m *masker) wait(result error, signals signalInbox, timeout <-chan time.Time) (isComplete bool, _ os.Signal) {
 	done := make(chan struct{})
 	go func() {
-		m.copying.Wait()
+		m.endStreams()
 		close(done)
 	}()
 
-	// The signal would have ended a command that is blocked in a write.
+	// Without -mask, a stalled reader would not delay an exit by such a signal.
 	const afterSignal = 2 * maskPatience
-	if fatal, ok := errors.AsType[signalError](result); ok && signals.isStop(syscall.Signal(fatal)) {
+	if fatal, ok := errors.AsType[signalError](result); ok && signals.endsCommand(syscall.Signal(fatal)) {
 		timeout = time.After(afterSignal)
 	}
 	var stop os.Signal
@@ -478,7 +534,7 @@ func (m *masker) wait(result error, signals signalInbox, timeout <-chan time.Tim
 		case <-timeout:
 			return false, stop
 		case sig := <-signals.received:
-			if stop == nil && signals.isStop(sig) {
+			if stop == nil && signals.endsCommand(sig) {
 				stop = sig
 				timeout = time.After(afterSignal)
 			}

@@ -154,9 +154,12 @@ func TestTextsToMask(t *testing.T) {
 		{odd, `a b\"é😀/<(\\ a b\"é😀/\u003c(\\`, "* *"},
 		{odd, `a b\"\u00e9\ud83d\ude00/<(\\ a b\"\u00e9\ud83d\ude00\/<(\\`, "* *"},
 		{"a b/c(d", "a+b%2Fc%28d a%20b%2Fc%28d a%20b/c%28d a%20b%2Fc(d", "* * * *"},
+		{"a b~c*!", "a+b%7Ec*%21 a+b%7Ec%2A%21", "* *"},
+		{"a+b/c=$^!", "a+b%2Fc%3D$%5E! a+b%2Fc=$%5E%21 a+b/c=$%5E!", "* * *"},
 
 		{"postgres://shop:p%40ssword@db/shop", "shop db p%40ssword p@ssword", "shop db * *"},
 		{"redis://:hunter22@a,redis://me@corp:sesame1@b", "hunter22 sesame1", "* *"},
+		{"postgres://shop:100%pass%40word@db/shop", "100%pass@word", "*"},
 		{"mysql://shop:p@ssword@db/shop", "p@ssword", "*"},
 		{"mysql://shop:pass/wo#rd@db/shop?cc=a@b", "pass/wo#rd", "*"},
 		{"jdbc:postgresql://db/shop?user=shopper&password=hunter22&ssl=true", "shopper hunter22", "shopper *"},
@@ -524,6 +527,15 @@ func TestMaskPipes(t *testing.T) {
 		svc.waitForExit(0)
 		svc.waitForStderr("background process")
 	})
+	t.Run("slow reader of a filter", func(t *testing.T) {
+		t.Parallel()
+		svc, stdout := j.start(t, `mkfifo f; cat f & exec >f; `+fill+fill+`echo end; echo $$ >notes`)
+		waitForDeath(t, svc.notedPID())
+		time.Sleep(2 * maskPatience)
+		expectOutput(t, stdout, strings.Repeat("\x00", 2*size)+"end\n")
+		svc.waitForExit(0)
+		svc.checkSilent()
+	})
 	for name, redirect := range map[string]string{"background process": "", "redirected background process": ">/dev/null 2>&1"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -545,11 +557,13 @@ func TestMaskPipes(t *testing.T) {
 	for name, test := range map[string]struct {
 		script    string
 		hasExited bool
+		signal    syscall.Signal
 		code      int
 	}{
-		"signal during a write": {script: fill + `echo $$ >notes; ` + forever, code: -1},
-		"signal after the exit": {script: fill + `echo $$ >notes`, hasExited: true, code: -1},
-		"handled signal":        {script: `trap 'exit 0' TERM; ` + fill + `echo $$ >notes; while :; do sleep 0.1; done`, code: 1},
+		"signal during a write": {fill + `echo $$ >notes; ` + forever, false, syscall.SIGTERM, -1},
+		"signal after the exit": {fill + `echo $$ >notes`, true, syscall.SIGTERM, -1},
+		"hangup":                {fill + `echo $$ >notes`, true, syscall.SIGHUP, -1},
+		"handled signal":        {`trap 'exit 0' TERM; ` + fill + `echo $$ >notes; while :; do sleep 0.1; done`, false, syscall.SIGTERM, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -558,18 +572,49 @@ func TestMaskPipes(t *testing.T) {
 			if test.hasExited {
 				waitForDeath(t, pid)
 			}
-			svc.stop(test.code)
+			svc.cmd.Process.Signal(test.signal)
+			svc.waitForExit(test.code)
 		})
 	}
+}
 
-	t.Run("signal to the process group", func(t *testing.T) {
+// TestMaskSignals checks that a job without a terminal gets the signals that it would get without a
+// supervisor.
+func TestMaskSignals(t *testing.T) {
+	t.Parallel()
+	j := newMaskedJob(t, "mask-signals")
+
+	t.Run("group of run", func(t *testing.T) {
 		t.Parallel()
-		svc, stdout := j.start(t, `sh -c 'echo $$ >notes; exec sleep 600'; echo next`)
-		pid := svc.notedPID()
+		svc, stdout := j.start(t, `trap 'exit 5' TERM; sh -c 'echo $$ >notes; exec sleep 600'; echo next`)
+		svc.notedPID()
 		syscall.Kill(-svc.cmd.Process.Pid, syscall.SIGTERM)
 		expectEOF(t, stdout)
-		svc.waitForExit(-1)
-		waitForDeath(t, pid)
+		svc.waitForExit(5)
+	})
+	t.Run("group of a script", func(t *testing.T) {
+		t.Parallel()
+		svc := j.prepare(t, `trap 'echo TERM >>notes' TERM; trap 'exit 5' USR1; echo $PPID >notes; while :; do sleep 0.1; done`)
+		svc.cmd.Path = "/bin/sh"
+		svc.cmd.Args = append([]string{"sh", "-c", `trap : TERM; "$@"; exit $?`, "sh"}, svc.cmd.Args...)
+		svc.start()
+		supervisor := svc.notedPID()
+		defer syscall.Kill(-svc.cmd.Process.Pid, syscall.SIGKILL)
+		eventually(t, waitTimeout, func() error {
+			if group, err := syscall.Getpgid(supervisor); group != supervisor {
+				return fmt.Errorf("run is in group %d (%v), so it would repeat the signal", group, err)
+			}
+			return nil
+		})
+		want := []string{strconv.Itoa(supervisor)}
+		for _, target := range []int{-svc.cmd.Process.Pid, supervisor, supervisor} {
+			syscall.Kill(target, syscall.SIGTERM)
+			want = append(want, "TERM")
+			svc.checkNotes(want...)
+		}
+		syscall.Kill(supervisor, syscall.SIGUSR1)
+		svc.waitForExit(5)
+		svc.checkNotes(want...)
 	})
 }
 

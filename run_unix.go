@@ -92,6 +92,10 @@ func shellCommand(line string) *exec.Cmd {
 	return cmd
 }
 
+// leaveProcessGroup moves this process into a group of its own. It has no effect on the leader of a
+// group, which then forwards a signal to the group that its child has received already.
+func leaveProcessGroup() { syscall.Setpgid(0, 0) }
+
 // killGroup kills a command that has a process group of its own, and whatever it has started.
 func killGroup(cmd *exec.Cmd) { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 

@@ -40,6 +40,8 @@ func shellCommand(line string) *exec.Cmd {
 
 func killGroup(cmd *exec.Cmd) { (&child{cmd: cmd}).signal(syscall.SIGKILL) }
 
+func leaveProcessGroup() {}
+
 func raise(syscall.Signal) {}
 
 // hasTerminal returns true, because a console sends Ctrl-C to all attached processes.
