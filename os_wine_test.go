@@ -77,7 +77,9 @@ func TestWine(t *testing.T) {
 
 	t.Run("mask", func(t *testing.T) {
 		s.writeText("leak.bat", "@echo out %PASSWORD%\r\n@echo err %PASSWORD%>&2\r\n@echo end\r\n@exit 3\r\n")
-		const command = "confman.exe run -once -mask web -- cmd /c leak.bat"
+		s.output(t, `wine confman.exe set mask AGE_RECIPIENTS="$(wine confman.exe -keygen age)"
+			printf 'hunter2' | wine confman.exe set mask -secret PASSWORD`)
+		const command = "confman.exe run -once -mask mask -- cmd /c leak.bat"
 		const run = "wine " + command
 		s.writeText("both.bat", "@"+command+" 2>&1\r\n") // Wine turns the 2>&1 of sh into unrelated handles
 		for script, want := range map[string]string{

@@ -502,7 +502,7 @@ func (m *masker) finish(result error, signals signalInbox, timeout <-chan time.T
 	case !isComplete:
 		warnf("dropping the rest of the command's output, which its reader has not accepted")
 	case m.stdout.wasCutOff.Load() || m.stderr.wasCutOff.Load():
-		warnf("a background process still uses the command's output; what it writes from now on is lost and may kill it, so redirect it to a file")
+		warnf("a background process still uses the command's output; its next write is lost and may kill it, so redirect it to a file")
 	}
 
 	isLost := !isComplete || m.stdout.hasFailed.Load() || m.stderr.hasFailed.Load()
