@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/iotest"
@@ -554,26 +555,31 @@ func TestMaskPipes(t *testing.T) {
 	}
 
 	// In these, nothing reads the output.
-	for name, test := range map[string]struct {
-		script    string
-		hasExited bool
-		signal    syscall.Signal
-		code      int
-	}{
-		"signal during a write": {fill + `echo $$ >notes; ` + forever, false, syscall.SIGTERM, -1},
-		"signal after the exit": {fill + `echo $$ >notes`, true, syscall.SIGTERM, -1},
-		"hangup":                {fill + `echo $$ >notes`, true, syscall.SIGHUP, -1},
-		"handled signal":        {`trap 'exit 0' TERM; ` + fill + `echo $$ >notes; while :; do sleep 0.1; done`, false, syscall.SIGTERM, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
+	t.Run("signal during a write", func(t *testing.T) {
+		t.Parallel()
+		svc, _ := j.start(t, fill+`echo $$ >notes; `+forever, "-kill", "1h")
+		svc.notedPID()
+		svc.stop(-1)
+	})
+	t.Run("handled signal", func(t *testing.T) {
+		t.Parallel()
+		svc, _ := j.start(t, `trap 'exit 0' TERM; `+fill+`echo $$ >notes; while :; do sleep 0.1; done`, "-kill", "1s")
+		svc.notedPID()
+		svc.stop(1)
+	})
+	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		t.Run(sig.String()+" after the exit", func(t *testing.T) {
 			t.Parallel()
-			svc, _ := j.start(t, test.script, "-kill", "1s")
-			pid := svc.notedPID()
-			if test.hasExited {
-				waitForDeath(t, pid)
-			}
-			svc.cmd.Process.Signal(test.signal)
-			svc.waitForExit(test.code)
+			svc, _ := j.start(t, fill+`echo $$ >notes`, "-kill", "1h")
+			waitForDeath(t, svc.notedPID())
+			var signaller sync.WaitGroup
+			signaller.Go(func() { // run forwards the signal until it has noticed the exit
+				for svc.cmd.Process.Signal(sig) == nil {
+					time.Sleep(100 * time.Millisecond)
+				}
+			})
+			svc.waitForExit(-1)
+			signaller.Wait()
 		})
 	}
 }
