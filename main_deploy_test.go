@@ -1214,7 +1214,7 @@ const format4Release = "ee482c3"
 const format5Release = "c9cc66a"
 
 // latestRelease is the release that must be able to share a cluster with this version.
-const latestRelease = "eefd04cc"
+const latestRelease = "e5e2c1d6"
 
 // startWith starts every node with the binary of a release.
 func (c *cluster) startWith(exe string) {

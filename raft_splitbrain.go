@@ -65,7 +65,7 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 }
 
 // errPeerTooOld is wrapped by the conflict with a peer that predates oldestPeerFormat.
-var errPeerTooOld = errors.New(`first upgrade the cluster through each release up to eefd04cc (20270103182533 in "confman -version"), ` +
+var errPeerTooOld = errors.New(`first upgrade the cluster through each release up to e5e2c1d6 (20270104140354 in "confman -version"), ` +
 	"or stop all nodes and start this version on their data")
 
 // An acrossRestoreError is the conflict with a peer on the other side of a restore.

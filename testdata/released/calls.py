@@ -30,7 +30,7 @@ from replay import (
     unused_port,
 )
 
-LATEST = "eefd04cc"
+LATEST = "e5e2c1d6"
 
 # Every release is built with these versions, whichever its go.mod names.
 RAFT_MODULES = [
