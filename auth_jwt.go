@@ -57,7 +57,7 @@ type issuerSet struct {
 func newIssuerSet(cfg *config, log *slog.Logger) *issuerSet {
 	s := &issuerSet{clusterURL: strings.TrimRight(cfg.Auth.Url, "/"), secrets: cfg.secrets}
 	for _, i := range cfg.Auth.Issuers {
-		issuer := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.nodeDir(), "issuers", i.Name), log: log}
+		issuer := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.nodeDir(), issuersDir, i.Name), log: log}
 		issuer.loadCachedJWKS()
 		s.all = append(s.all, issuer)
 	}

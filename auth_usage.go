@@ -110,10 +110,7 @@ func (k *apiKey) usageID() string {
 }
 
 const (
-	// usageFile holds a usageSummary as JSON.
-	usageFile = "usage"
-
-	// idleSaveInterval is how often the file is rewritten for idle requests alone. It can have megabytes.
+	// idleSaveInterval is how often usageFile is rewritten for idle requests alone. It can have megabytes.
 	idleSaveInterval = time.Hour
 
 	// maxReadsPerKey limits the records of one API key, whose tokens can have any number of principals.

@@ -27,7 +27,6 @@ import (
 
 const (
 	defaultServerURL = "http://127.0.0.1:5000"
-	serviceDataDir   = "/var/lib/confman" // the data directory of the systemd service
 	loginKeySource   = `your saved login (remove it with "confman logout")`
 )
 

@@ -448,14 +448,37 @@ func (c *config) longPollLimit() time.Duration {
 	return d
 }
 
-// adminKeyFile is the file in the data directory that holds a generated admin key.
-const adminKeyFile = "admin.key"
+// Files in a node's directory.
+const (
+	adminKeyFile = "admin.key" // a generated admin key
+	identityFile = "identity"  // dirIdentity.file as JSON
+	issuersDir   = "issuers"   // the cached public keys of each issuer
+	usageFile    = "usage"     // a usageSummary as JSON
 
-// addressFile is the file next to adminKeyFile that holds the node's API URL. Commands that use the
-// admin key read it, and a node without a configuration file recovers its ports from it.
-const addressFile = "address"
+	// addressFile holds the API URL at which adminKeyFile is valid, or nothing once it is not. Commands that
+	// use the admin key read it, and a node without a configuration file recovers its ports from it.
+	addressFile = "address"
+)
 
 func (c *config) addressPath() string { return filepath.Join(c.nodeDir(), addressFile) }
+
+// ranUnconfigured reports whether the last server in dir was an unconfigured one, which generates its own
+// admin key as the package's does. It is false if the cluster has grown from that server, as init records
+// in keepNodeData, or as c shows by listing that admin key.
+func (c *config) ranUnconfigured(dir string) bool {
+	address, _ := os.ReadFile(filepath.Join(dir, addressFile)) // on error, the directory counts as data
+	return len(address) > 0 && !c.listsAdminKey(dir)
+}
+
+// listsAdminKey reports whether c lists the admin key that was generated in dir.
+func (c *config) listsAdminKey(dir string) bool {
+	text, err := os.ReadFile(filepath.Join(dir, adminKeyFile))
+	if err != nil {
+		return false
+	}
+	generated := keyConfig{Key: strings.TrimSpace(string(text))}.apiKey().Digest
+	return slices.ContainsFunc(c.Auth.ApiKeys, func(k keyConfig) bool { return k.apiKey().Digest == generated })
+}
 
 // restorePorts gives a node without a configuration file the ports of its previous run.
 func (c *config) restorePorts() {
@@ -470,13 +493,13 @@ func (c *config) restorePorts() {
 // loadAdminKey loads or generates the admin key of a single node that has no configured API keys,
 // and records the URL at which the key is valid. It reports whether the key is new.
 func (c *config) loadAdminKey() (generated bool, err error) {
-	path := filepath.Join(c.nodeDir(), adminKeyFile)
 	if !c.generatesAdminKey {
-		return false, c.retireAdminKey(path)
+		return false, c.retireAdminKey()
 	}
 	if err := writeFileSync(c.addressPath(), []byte(c.apiURL()+"\n")); err != nil {
 		return false, err
 	}
+	path := filepath.Join(c.nodeDir(), adminKeyFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		b = []byte(generateAPIKey() + "\n")
@@ -496,16 +519,10 @@ func (c *config) loadAdminKey() (generated bool, err error) {
 
 // retireAdminKey stops local commands from using a previously generated admin key, unless the
 // configuration lists that key.
-func (c *config) retireAdminKey(path string) error {
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	ours := keyConfig{Key: strings.TrimSpace(string(text))}.apiKey().Digest
-	if slices.ContainsFunc(c.Auth.ApiKeys, func(k keyConfig) bool { return k.apiKey().Digest == ours }) {
+func (c *config) retireAdminKey() error {
+	dir := c.nodeDir()
+	hasGeneratedKey := fileExists(filepath.Join(dir, adminKeyFile)) || fileExists(c.addressPath())
+	if !hasGeneratedKey || c.listsAdminKey(dir) {
 		return nil
 	}
 	return writeFileSync(c.addressPath(), nil)
@@ -730,6 +747,10 @@ func (c *config) logWarnings(log *slog.Logger) {
 	upper, lower := c.Cluster.UpperElectionTimeout, c.Cluster.LowerElectionTimeout
 	if upper != 0 && upper != 2*lower {
 		log.Warn("Cluster.UpperElectionTimeout is ignored and is always twice LowerElectionTimeout; remove it")
+	}
+
+	if advice := c.nodeIDAdvice(); advice != "" {
+		log.Warn("the recorded node ID is ignored", "why", advice)
 	}
 
 	if c.ignoredDataPath != "" {

@@ -12,10 +12,19 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
 )
 
-// serviceConfigDir is the configuration directory of the systemd service.
-const serviceConfigDir = "/etc/confman"
+// The directories of the systemd service.
+const (
+	serviceConfigDir = "/etc/confman"
+	serviceDataDir   = "/var/lib/confman"
+)
+
+// serviceNodeDir returns the directory that the service uses when it runs as the given node.
+func serviceNodeDir(id string) string { return filepath.Join(serviceDataDir, id) }
 
 // nodeIDFile holds one line with the ID of the service's node, such as "node2". A DNS name or an address
 // behind NAT does not reveal that, and resolving a name would not help, because it may point at several
@@ -23,42 +32,115 @@ const serviceConfigDir = "/etc/confman"
 const nodeIDFile = "/etc/confman.node"
 
 // detectNodeID infers which node this machine runs, given the file at path: the only node, the node named
-// after the short hostname, the only node with a local address, or the one in nodeIDFile. It returns "" if
-// none applies.
+// after the short hostname, or the only node with a local address. It returns "" if none applies.
 //
-// Once an ID is recorded, the hostname no longer counts. init assigns IDs such as node1 without knowing the
-// hostnames, and a machine that took itself for node1 would serve the package's data as a second cluster.
+// If nodeIDFile disagrees with those, either may be wrong: the file may come from an image, machines may share
+// a hostname, and an IP address can pass to another machine. The machine then stays the node that it last
+// ran as. If it has run as none of them, an IP address beats the file, which beats a hostname.
 func (c *config) detectNodeID(path string) string {
 	if len(c.Cluster.Nodes) == 1 {
 		return c.Cluster.Nodes[0].Id
 	}
+	namesake := c.node(shortHostname()).Id
 	recorded, _ := c.recordedNodeID(path) // unknownNodeError reports the error
-	if recorded != "" {
-		return cmp.Or(c.localNodeID(), recorded)
+	if recorded == "" {
+		return cmp.Or(namesake, c.localNodeID())
 	}
-	return cmp.Or(c.node(shortHostname()).Id, c.localNodeID())
+	candidates := []string{c.onlyNodeAt(isLocalIP), recorded, c.onlyNodeAt(isLocalHostname), namesake}
+	candidates = slices.DeleteFunc(candidates, func(id string) bool { return id == "" })
+	byLastRun := func(a, b string) int { return c.lastRun(a).Compare(c.lastRun(b)) }
+	return slices.MaxFunc(candidates, byLastRun) // of equal ones, it returns the first
+}
+
+// lastRun returns when the service last ran as the given node, or the zero time. The package's server does
+// not count, because it runs as node1 on every machine. Nor does a node that has only waited to join, so
+// that a wrong ID can still be corrected.
+func (c *config) lastRun(id string) time.Time {
+	dir := serviceNodeDir(id) // neither -check nor init is given the service's -data
+	info, err := os.Stat(filepath.Join(dir, "raft.db"))
+	if err != nil || c.ranUnconfigured(dir) || hasOnlyWaited(dir) {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+// hasOnlyWaited reports whether the identityFile in dir shows that Raft has never started there.
+func hasOnlyWaited(dir string) bool {
+	text, err := os.ReadFile(filepath.Join(dir, identityFile))
+	if err != nil {
+		return false
+	}
+	var identity struct {
+		Used bool `json:"used"`
+	}
+	err = json.Unmarshal(text, &identity)
+	return err == nil && !identity.Used
+}
+
+// appliedRecord returns the ID in nodeIDFile if it had a part in choosing this node's ID, or else "".
+func (c *config) appliedRecord() string {
+	isInferred := c.file != "" && c.flags.nodeID == "" && !c.setsNodeID
+	if !isInferred {
+		return ""
+	}
+	recorded, _ := c.recordedNodeID(c.file) // detectNodeID ignores an unusable file too
+	return recorded
+}
+
+// checkOwnAddress returns an error if this machine has stayed one node, but has the IP address of another.
+// Like unknownNodeError, it is not a usage error, because the right address may return.
+func (c *config) checkOwnAddress() error {
+	self := c.Cluster.NodeId
+	other := c.node(c.onlyNodeAt(isLocalIP))
+	if c.appliedRecord() == "" || other.Id == "" || other.Id == self {
+		return nil
+	}
+	return fmt.Errorf("this machine last ran as %s, but has the address %s, which %s lists for %s; "+
+		"correct the address or that file; only if this disk is a copy of another machine's, move %s away and write %[4]s to %[6]s",
+		self, other.Address, c.file, other.Id, serviceNodeDir(self), nodeIDFile)
+}
+
+// nodeIDAdvice returns what to do if detectNodeID has overruled nodeIDFile, or else "".
+func (c *config) nodeIDAdvice() string {
+	recorded := c.appliedRecord()
+	if recorded == "" || recorded == c.Cluster.NodeId {
+		return ""
+	}
+	return fmt.Sprintf("%s holds %s, but this machine has the data or the IP address of %s; if it is that node, correct the file",
+		nodeIDFile, recorded, c.Cluster.NodeId)
 }
 
 // localNodeID returns the ID of the only node with a local address, or "".
-func (c *config) localNodeID() string {
-	var local []string
+func (c *config) localNodeID() string { return c.onlyNodeAt(isLocalAddress) }
+
+// onlyNodeAt returns the ID of the only node whose address matches, or "".
+func (c *config) onlyNodeAt(matches func(address string) bool) string {
+	var ids []string
 	for _, n := range c.Cluster.Nodes {
-		if isLocalAddress(n.Address) {
-			local = append(local, n.Id)
+		if matches(n.Address) {
+			ids = append(ids, n.Id)
 		}
 	}
-	if len(local) != 1 {
+	if len(ids) != 1 {
 		return ""
 	}
-	return local[0]
+	return ids[0]
 }
 
 // isLocalAddress reports whether address is this machine's hostname or one of its IP addresses.
-func isLocalAddress(address string) bool {
+func isLocalAddress(address string) bool { return isLocalHostname(address) || isLocalIP(address) }
+
+// isLocalHostname reports whether address is a name whose first label is the short hostname.
+func isLocalHostname(address string) bool {
+	name, _, _ := strings.Cut(address, ".")
+	return net.ParseIP(address) == nil && strings.EqualFold(name, shortHostname())
+}
+
+// isLocalIP reports whether address is one of this machine's IP addresses.
+func isLocalIP(address string) bool {
 	ip := net.ParseIP(address)
 	if ip == nil {
-		name, _, _ := strings.Cut(address, ".")
-		return strings.EqualFold(name, shortHostname())
+		return false
 	}
 	ours, _ := net.InterfaceAddrs() // on error, nothing matches, and unknownNodeError says why
 	return slices.ContainsFunc(ours, func(a net.Addr) bool {

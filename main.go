@@ -115,6 +115,9 @@ func runServer(ctx context.Context, hup <-chan os.Signal, args []string, stdout 
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
 	case cfg.flags.checkOnly:
+		if err := cfg.checkOwnAddress(); err != nil {
+			return err
+		}
 		if err := checkKeyPair(cfg); err != nil {
 			return err
 		}
@@ -210,6 +213,9 @@ func printCheck(stdout io.Writer, cfg *config) {
 	if advice := cfg.bootstrapAdvice(); advice != "" {
 		warnf("%s", advice)
 	}
+	if advice := cfg.nodeIDAdvice(); advice != "" {
+		warnf("%s", advice)
+	}
 	fmt.Fprintf(stdout, "%s is valid for node %s\n", cfg.file, cfg.Cluster.NodeId)
 	if len(cfg.Auth.Issuers) > 0 {
 		fmt.Fprintf(stdout, "tokens must have the audience %s\n", cfg.Auth.Url)
@@ -258,6 +264,9 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	slog.SetDefault(log)
 	cfg.logWarnings(log)
 
+	if err := cfg.checkOwnAddress(); err != nil {
+		return err
+	}
 	if err := confirmStart(ctx, cfg); err != nil {
 		return err
 	}
@@ -283,10 +292,7 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return err
 	}
 	srv := newHTTPServer(cfg, cert, log)
-	if err := checkRestoreFinished(dir); err != nil {
-		return err
-	}
-	keyIsNew, err := cfg.loadAdminKey()
+	keyIsNew, err := prepareNodeDir(cfg, log)
 	if err != nil {
 		return err
 	}
@@ -355,6 +361,20 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 	log.Info("shutting down")
 	return s.shutdown(srv, api, serveErr)
+}
+
+// prepareNodeDir deals with what a restore or an unconfigured server has left in the node's directory,
+// and loads any generated admin key. It reports whether that is new.
+func prepareNodeDir(cfg *config, log *slog.Logger) (keyIsNew bool, err error) {
+	if err := checkRestoreFinished(cfg.nodeDir()); err != nil {
+		return false, err
+	}
+	if !cfg.generatesAdminKey {
+		if err := discardUnusedData(cfg, log); err != nil {
+			return false, withDiskFullAdvice(err)
+		}
+	}
+	return cfg.loadAdminKey()
 }
 
 // start starts the Raft node, and then what is built on it. Closing the node stops both.
@@ -628,8 +648,12 @@ func (s *server) reloadConfig() (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := next.loadAdminKey(); err != nil {
-		return nil, err
+	// A file with other nodes takes a restart, and discardUnusedData then needs addressFile as it is.
+	hasSameNodes := slices.Equal(next.Cluster.Nodes, s.cfg.Cluster.Nodes)
+	if next.generatesAdminKey || hasSameNodes {
+		if _, err := next.loadAdminKey(); err != nil {
+			return nil, err
+		}
 	}
 	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
 		next.secrets = s.cfg.secrets // keep the random secret from startup

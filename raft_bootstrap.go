@@ -171,6 +171,12 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 			peerBootstrapped = true
 		}
 	}
+	allResponded := len(s.statuses) == len(s.configured)
+	if s.joinOnly && allResponded {
+		return waitForPeers, "started with -join or Cluster.Join, but every node is empty; " +
+			"if the cluster had data, check that the volumes are mounted, or restore a backup; " +
+			"to form a new cluster, remove -join and Cluster.Join on every node, and restart them"
+	}
 	if s.joinOnly {
 		return waitForPeers, "started with -join; waiting for a response from a node in Cluster.Nodes that has data"
 	}
@@ -181,7 +187,6 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 
 	// No node that responded has older data. Any that has bootstrapped did so with the same
 	// members.
-	allResponded := len(s.statuses) == len(s.configured)
 	quorumResponded := len(s.statuses) > len(s.configured)/2
 	needsAll := s.requireAll || s.sawData
 	mayStopWaiting := s.graceExpired || peerBootstrapped
@@ -253,7 +258,7 @@ func (n *raftNode) enableElectionsAfterCatchUp() error {
 	return r.ReloadConfig(conf)
 }
 
-// A dirIdentity manages the JSON file "identity" in a data directory.
+// A dirIdentity manages the identityFile of a data directory.
 type dirIdentity struct {
 	dir  string
 	file struct {
@@ -328,7 +333,7 @@ func (d *dirIdentity) setNoOldCluster(gone bool) error {
 	return d.write()
 }
 
-func (d *dirIdentity) path() string { return filepath.Join(d.dir, "identity") }
+func (d *dirIdentity) path() string { return filepath.Join(d.dir, identityFile) }
 
 func (d *dirIdentity) write() error {
 	text, err := json.Marshal(d.file)

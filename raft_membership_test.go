@@ -528,7 +528,8 @@ func TestBootstrapDecision(t *testing.T) {
 		{"one has data, one is bootstrapping", survey{contacted: true}, []nodeStatus{empty, started, data}, joinCluster, "node3 has data"},
 		{"dialed by an unlisted node", survey{contacted: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
 		{"dialed by a listed node", survey{contacted: true}, []nodeStatus{empty, started, empty}, bootstrapCluster, ""},
-		{"-join, all are empty", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
+		{"-join, all are empty", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "every node is empty"},
+		{"-join, one is silent", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "has data"},
 		{"-join, one is bootstrapping", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
 		{"-join, one has data", survey{joinOnly: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 	} {

@@ -413,6 +413,9 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		status.Warnings = n.warnings()
 	}
 	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings(), n.members.unjoinedWarnings())
+	if reason := n.members.waitReason.Load(); reason != nil && status.Holds == holdsNothing {
+		status.Warnings = append(status.Warnings, *reason)
+	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
 		status.Leader = string(leader.serverAddress())
