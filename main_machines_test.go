@@ -297,7 +297,7 @@ func TestUnknownNodeID(t *testing.T) {
 	root := c.nodes[0].root()
 	root.retry("confman set web GREETING=hello")
 	root.run("umask 077; confman init alpha.example.com; confman init alpha.example.com 203.0.113.11")
-	const check = "sudo -u confman confman -check -config /etc/confman/confman.json"
+	const check = checkServiceConfig
 	mustContain(t, root.run(check), "node node1")
 
 	for setup, want := range map[string]string{
@@ -313,7 +313,7 @@ func TestUnknownNodeID(t *testing.T) {
 		}
 	}
 
-	// The file is the last resort, and only for the service's configuration.
+	// The file applies only to the service's configuration, and yields to a local IP address.
 	root.run(`printf 'node2\r\n' >/etc/confman.node; chmod 644 /etc/confman.node; cp -a /etc/confman elsewhere`)
 	mustContain(t, root.run(check), "node node2")
 	mustContain(t, root.run(check+" -node node1"), "node node1")
@@ -321,6 +321,15 @@ func TestUnknownNodeID(t *testing.T) {
 	root.mustFail("confman -check -config elsewhere/confman.json")
 	root.run("sed -i s/alpha.example.com/10.0.1.10/ /etc/confman/confman.json")
 	root.run(check + " | grep 'node node1'")
+
+	// The file beats a hostname, except for a node that the machine has run as more recently.
+	root.run(`sed "s/10.0.1.10/$(hostname).example.com/" /etc/confman/confman.json | install -m 0644 /dev/stdin /etc/confman/named.json`)
+	checkNamed := strings.Replace(check, "confman.json", "named.json", 1)
+	root.run("systemctl stop confman; mv /var/lib/confman/node1 .; " + checkNamed + " | grep 'node node2'")
+	root.run("cp -a node1 /var/lib/confman/; cp -a node1 /var/lib/confman/node2")
+	root.run("touch -d yesterday /var/lib/confman/node2/raft.db; " + checkNamed + " | grep 'node node1'")
+	root.run("touch -d '2 days ago' /var/lib/confman/node1/raft.db; " + checkNamed + " | grep 'node node2'")
+	root.run("rm -r /var/lib/confman/node2")
 
 	// A unit from an earlier release hides the addresses.
 	root.run(`rm /etc/confman.node
@@ -491,9 +500,18 @@ func TestManualRecovery(t *testing.T) {
 	first.run("install -d /mnt/saved; cp -r confman.backup /etc/confman /mnt/saved/; chown -R root: /mnt/saved")
 	const copySavedFiles = "cp -a /mnt/saved/confman /etc/; cp /mnt/saved/confman.backup ."
 
-	// A lost disk, and a lost machine.
-	g.step("old-node1", first)
+	// A lost disk, on a machine that also has the directory of the package's server.
+	third := c.nodes[2].root().redirected()
+	const identity = "jq .identity /var/lib/confman/node3/identity"
+	before := third.run(identity)
+	g.step("old-confman", third)
+	third.awaitServer(c.addresses[2])
 	first.awaitCluster(3)
+	if third.run(identity) == before {
+		t.Error("the node has kept its directory")
+	}
+
+	// A lost machine.
 	second := c.replaceMachine(1)
 	second.run(g.snippet("systemctl stop confman; mv"))
 	second.run(copySavedFiles)
@@ -504,7 +522,6 @@ func TestManualRecovery(t *testing.T) {
 	first.run("confman set web GREETING=lost")
 	first = c.replaceMachine(0)
 	first.run(copySavedFiles)
-	third := c.nodes[2].root().redirected()
 	g.step("/etc/confman.node", first)
 	g.step("disable", first, second, third)
 	g.followThrough("systemctl enable", first)
@@ -685,6 +702,28 @@ func TestManualRun(t *testing.T) {
 	awaitShop(h, 8000, "again, the password has 32 characters")
 	h.root().retry(jobsHaveRun)
 	h.root().mustFail("curl -s http://127.0.0.1:5000/health")
+}
+
+// TestManualFirstBoot connects a host without a terminal, and runs the guide's unit there.
+func TestManualFirstBoot(t *testing.T) {
+	t.Parallel()
+	network := newHostNetwork(t)
+	server := bootServer(network, "10.0.1.10").root().redirected()
+	server.run(`confman set common-production LOG_LEVEL=warn
+		confman set shop-production GREETING=hello
+		confman key add shop -role app -namespaces common-production,shop-production >/mnt/shop.key
+		install -m 0600 /etc/confman/authority.crt /mnt/`)
+
+	h := network.boot("10.0.2.10")[0]
+	h.installPackage()
+	installShop(h, "shop", 8000)
+	root := h.root().redirected()
+	g := openGuide(t, "docs/run.md", "LoadCredential=", "#") // it has no secrets
+	root.run("umask 077; cd /mnt; key=$(cat shop.key)")
+	root.run(g.snippet("CONFMAN_CA="))
+	g.skipTo("shop.service")
+	g.step("shop.service", root)
+	awaitShop(h, 8000, "hello")
 }
 
 func TestManualSSO(t *testing.T) {
