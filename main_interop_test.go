@@ -466,9 +466,7 @@ assert c.kv.delete('consul-python/', recurse=True) is True
 		run(t, "", "/usr/bin/python3", "-c", program, port, adminKey)
 	})
 	t.Run("ansible", func(t *testing.T) { // only installs Ansible, for TestManualCommands
-		if _, ok := findTool("ansible-playbook"); !ok {
-			installTool(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul")
-		}
+		installTool(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul") // ansible-core lacks the plugin
 	})
 }
 
