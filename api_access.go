@@ -46,6 +46,10 @@ type grant struct {
 	Namespaces patterns `json:"namespaces"` // null means all
 }
 
+func (g grant) equal(other grant) bool {
+	return g.Role == other.Role && slices.Equal(g.Namespaces, other.Namespaces)
+}
+
 // String returns a description such as "admin of web,team-*".
 func (g grant) String() string {
 	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")

@@ -7,12 +7,14 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"io"
 	"math"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -538,4 +540,107 @@ func TestJoiningAdvice(t *testing.T) {
 	s.wantInTerminal(0, "admin", nil, "-keygen", "age")
 	s.wantInTerminal(0, "paste", nil, "key", "add", "ana", "-role", "reader")
 	s.wantInTerminal(0, "paste", nil, "init", "127.0.0.1")
+}
+
+// TestRevocationOnCutOffNode revokes an API key and then sets a value, while requests with that API key wait
+// on a node that is cut off. The node applies both changes together once it is back.
+func TestRevocationOnCutOffNode(t *testing.T) {
+	t.Parallel()
+	c, links := newLinkedCluster(t, nil, withConfig("Cluster", "RequestTimeout", 120_000), withConfig("Cluster", "MaxStaleness", 120_000))
+	c.start()
+	c.nodes[0].put(t, "app", "k", "before")
+	c.nodes[0].put(t, "other", "k", "before")
+	revoked := c.putAPIKey("revoked", `{"role": "reader"}`)
+	narrowed := c.putAPIKey("narrowed", `{"role": "reader"}`)
+	leader, followers := c.roles()
+	cutOff := followers[0]
+	revision := c.converge().Revision
+
+	events, resp, err := openStream(cutOff, "app", "", "X-API-Key", revoked)
+	if err != nil || resp != nil {
+		t.Fatalf("open a stream: %v, %v", resp, err)
+	}
+	defer events.close()
+	links.partition(cutOff, true)
+
+	waiting := map[string]*rawConn{}
+	await := func(path, key string, headers ...string) {
+		conn := newRawConn(t, cutOff)
+		conn.send("GET", path, "", append(headers, "X-API-Key", key)...)
+		waiting[path] = conn
+	}
+	afterRevocation := []string{"Confman-Min-Revision", fmt.Sprint(revision + 4)}
+	await(keyPath("app", "new")+"?wait=5m", revoked)
+	await(fmt.Sprint("/v1/kv/app/new?raw&stale&index=", revision), revoked)
+	await(keyPath("app", "new"), revoked, afterRevocation...)
+	await("/api/v1/backup", revoked, afterRevocation...)
+	await("/api/v1/variables?layers=app,other", narrowed, afterRevocation...)
+	eventually(t, waitTimeout, func() error {
+		if values, _ := metricsOf(t, cutOff); values["confman_waits"] != "2" {
+			return fmt.Errorf("got %s long polls, want 2", values["confman_waits"])
+		}
+		return nil
+	})
+
+	leader.request(t, "DELETE", "/api/v1/keys/revoked", "")
+	leader.request(t, "PUT", "/api/v1/keys/narrowed", `{"role": "reader", "namespaces": ["app"]}`)
+	leader.put(t, "other", "k", "after the revocation")
+	leader.put(t, "app", "new", "after the revocation")
+	for ids, l := range links { // so that the changes arrive in one request
+		if ids[1] == cutOff.id {
+			l.closeConns()
+		}
+	}
+	links.partition(cutOff, false)
+
+	for path, conn := range waiting {
+		resp, err := conn.response()
+		if err != nil || resp.status < 400 || strings.Contains(string(resp.body), "after the revocation") {
+			t.Errorf("%s: got %v (%v), want a refusal", path, resp, err)
+		}
+	}
+	if event, err := events.next(); err != io.EOF {
+		t.Errorf("the stream: got %+v (%v), want its end", event, err)
+	}
+}
+
+// TestRevocationRace commits a revocation together with a value, at a random point in the requests of that
+// API key. Nothing but those requests loads the API keys.
+func TestRevocationRace(t *testing.T) {
+	t.Parallel()
+	rng := seededRand(t)
+	ts := newTestStore(t, t.TempDir())
+	s := newReadOnlyServer(ts)
+	paths := []string{keyPath("app", "k") + "?stale", "/api/v1/audit/app?stale&limit=1", "/api/v1/variables?stale&layers=app"}
+	for range slowRounds(3000, 30_000) {
+		secret := generateAPIKey()
+		key := keyConfig{Key: secret, Name: "shop", Role: "reader"}.apiKey()
+		ts.apply(setCommand("app", "k", "before"), &command{Op: opKey, KeyName: key.Name, NewKey: key})
+		s.auth.loadKeys()
+
+		var readers sync.WaitGroup
+		var isRevoked atomic.Bool
+		for _, path := range paths {
+			readers.Go(func() {
+				for isLast := false; !isLast; {
+					isLast = isRevoked.Load()
+					rec := httptest.NewRecorder()
+					s.ServeHTTP(rec, newAdminRequest(t.Context(), path, "X-API-Key", secret))
+					isLeak := strings.Contains(rec.Body.String(), `"value":"after"`) || strings.Contains(rec.Body.String(), `"newValue":"after"`)
+					if isLeak || isLast && rec.Code == http.StatusOK {
+						t.Errorf("%s: got %d %s after the revocation", path, rec.Code, rec.Body)
+						return
+					}
+					runtime.Gosched()
+				}
+			})
+		}
+		time.Sleep(time.Duration(rng.IntN(200)) * time.Microsecond)
+		ts.apply(&command{Op: opKey, KeyName: key.Name}, setCommand("app", "k", "after"))
+		isRevoked.Store(true)
+		readers.Wait()
+		if t.Failed() {
+			return
+		}
+	}
 }

@@ -339,7 +339,7 @@ func (s *server) getBackup(c *request) error {
 		return err
 	}
 	defer f.Close()
-	err = s.store.view(func(v *view) error {
+	err = c.viewAuthorized(func(v *view) error { // the copy may be from after a revocation
 		for n := range v.allNamespaces("", "") { // a deleted one still has its history
 			c.markRead(n.Path)
 		}

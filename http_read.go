@@ -137,10 +137,20 @@ func (c *request) checkActive() error {
 	return nil
 }
 
-// viewFresh calls read in a view and then checks the staleness again, because the process may have
-// been paused in between. The check also overrides a 304, 404 or 412, which can be just as stale.
+// errGrantsChanged ends a read whose handler may have checked other namespaces against the old grants.
+var errGrantsChanged = errUnavailable.errorf("the permissions of this API key changed during the request; try again")
+
+// viewFresh calls read in a view, if the caller still has the same grants. It then checks the staleness
+// again, because the process may have been paused in between. The check also overrides a 304, 404 or 412,
+// which can be just as stale.
 func (s *server) viewFresh(c *request, fresh freshness, read func(*view) error) error {
-	err := c.view(read)
+	before := c.caller.grants
+	err := c.viewAuthorized(func(v *view) error {
+		if !slices.EqualFunc(before, c.caller.grants, grant.equal) {
+			return errGrantsChanged
+		}
+		return read(v)
+	})
 	failed := err != nil && err != errNotModified
 	if failed && asProblem(err).kind == errInternal {
 		return err

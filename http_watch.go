@@ -108,7 +108,7 @@ func (s *server) longPoll(c *request, topics []string, timeout time.Duration, tr
 	expired := time.After(min(time.Until(c.start.Add(timeout)), c.caller.maxWait()))
 
 	for last := false; ; {
-		if err := c.reauthorize(); err != nil {
+		if _, err := c.reauthorizeApplied(); err != nil {
 			return err
 		}
 		done, err := try(last)
@@ -299,21 +299,21 @@ func (es *eventStream) run(changed subscription) error {
 		return err
 	}
 	for {
-		if c.reauthorize() != nil {
-			return nil
-		}
 		if es.consistency != staleRead && s.node.readIndex.isTooStale() { // cut off from the leader
 			return nil
 		}
 
 		var chunk []byte
 		more := false
-		err := s.store.view(func(v *view) (err error) {
+		isAuthorized := false
+		err := c.viewAuthorized(func(v *view) (err error) {
+			isAuthorized = true
 			chunk, more, err = es.next(v)
 			return err
 		})
-		if errors.Is(err, errGone) {
-			return nil // the client fell so far behind that its next events were trimmed
+		hasFallenBehind := errors.Is(err, errGone) // its next events were trimmed
+		if !isAuthorized || hasFallenBehind {
+			return nil
 		}
 		if err != nil {
 			return err
