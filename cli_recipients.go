@@ -435,7 +435,7 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	if l.Managed && wroteOtherList {
 		warnf("%s has no effect in %s, because sharing rules decide its recipients", recipientsKey, w.ns)
 	}
-	for _, key := range withoutStrings(l.Always, keys) {
+	for _, key := range withoutStrings(l.Always, slices.Concat(keys, w.leavingAlways)) {
 		warnf(`the recipients of %s lack %s, a public key of "always"; run "confman share %[1]s NAME %[3]s"`, w.ns, abbreviateKey(key), shellQuote(key))
 	}
 }
