@@ -64,6 +64,7 @@ func issueCertificate(certFile, keyFile string, addresses []string) error {
 		if fileExists(certFile) {
 			return fmt.Errorf("the private key %s is missing; restore it, or remove %s", keyFile, certFile)
 		}
+		warnAboutReusedKeys(certFile, keyFile)
 		key, err := loadOrCreateKey(keyFile, writeGroupReadable)
 		if err != nil {
 			return err
@@ -90,12 +91,24 @@ func issueCertificate(certFile, keyFile string, addresses []string) error {
 		return futureCAError(certFile, ca.cert, names)
 	}
 	if time.Until(ca.cert.NotAfter) < renewalWindow {
-		warnf("the CA expires soon, so a new one will be created; all users must sign in again")
+		warnf("the CA expires soon, so it will be issued again; all users must sign in again")
+		warnAboutReusedKeys(certFile, keyFile)
 		if ca, err = newCertAuthority(addresses[0]); err != nil {
 			return err
 		}
 	}
 	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), names)
+}
+
+// warnAboutReusedKeys names the private keys that a new CA and its certificate will keep. init never
+// overwrites one, because it may be the only copy.
+func warnAboutReusedKeys(certFile, keyFile string) {
+	keyFiles := slices.DeleteFunc([]string{caKeyFile, keyFile}, func(file string) bool { return !fileExists(file) })
+	if len(keyFiles) == 0 {
+		return
+	}
+	warnf("reusing %s, so anyone with a copy can still impersonate the server; to prevent that, move away %s and %s, and repeat this command",
+		strings.Join(keyFiles, " and "), strings.Join(keyFiles, ", "), certFile)
 }
 
 // futureCAError returns the error for a CA that is not valid yet. The remedy lists the names,
