@@ -16,6 +16,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/go-json-experiment/json"
 )
 
 // A keyConfig is an API key in the configuration file.
@@ -69,6 +71,37 @@ func (c *config) apiKeys() (keys []apiKey) {
 		keys = append(keys, *k.apiKey())
 	}
 	return keys
+}
+
+// accessDigest identifies whom a node admits: its Auth and its cluster secrets. It does not depend on the
+// order of any list, on how a secret is written, or on where a JWKS file is. It covers secrets, so only nodes
+// may see it. Nodes of adjacent releases compare it, so a new field must count only if it is set.
+func (c *config) accessDigest() string {
+	parts := []string{strings.TrimRight(c.Auth.Url, "/")}
+	add := func(v any) {
+		text, _ := json.Marshal(v, json.Deterministic(true), json.OmitZeroStructFields(true)) // it was decoded from JSON
+		parts = append(parts, string(text))
+	}
+	sorted := func(list []string) []string { return slices.Sorted(slices.Values(list)) }
+	for _, k := range c.apiKeys() {
+		k.Namespaces = sorted(k.Namespaces)
+		k.Reads = sorted(k.Reads)
+		k.Proposes = sorted(k.Proposes)
+		k.Approves = sorted(k.Approves)
+		add(k)
+	}
+	for _, i := range c.Auth.Issuers {
+		i.Scopes = sorted(i.Scopes)
+		if i.hasJWKSFile() {
+			i.PublicKeys = "file"
+		}
+		add(i)
+	}
+	for _, secret := range c.secrets {
+		add([]byte(secret))
+	}
+	slices.Sort(parts)
+	return hashKey(strings.Join(parts, "\n"))
 }
 
 func (c *config) validateAPIKeys() error {

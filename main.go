@@ -623,6 +623,7 @@ func (s *server) reload() {
 	}
 	next.logWarnings(s.log)
 	s.auth.reconfigure(next)
+	s.node.accessDigest.Store(new(next.accessDigest()))
 
 	changed := changedFields("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
 	if len(changed) > 0 {

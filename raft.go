@@ -64,6 +64,8 @@ type raftNode struct {
 	oldCluster *oldClusterGuard // blocks writes while an earlier cluster is still running
 	warnings   func() []string  // what the rest of the server adds to this node's status; may be nil
 
+	accessDigest atomic.Pointer[string] // of the configuration that was loaded last
+
 	ctx   context.Context // canceled when the node stops
 	stop  context.CancelFunc
 	tasks errgroup.Group
@@ -76,6 +78,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 		queue: make(chan *queuedCommand, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
+	n.accessDigest.Store(new(cfg.accessDigest()))
 	n.clock = leaderClock{node: n, log: logger}
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}

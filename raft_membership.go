@@ -268,10 +268,33 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		case conflict != nil:
 			row.Problems = append(row.Problems, "different history from "+ms.node.id)
 		}
-		row.Warnings = append(row.Warnings, clockWarnings(skews[m.Id])...)
+		row.Warnings = slices.Concat(row.Warnings, clockWarnings(skews[m.Id]), accessWarnings(m.Id, statuses))
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+// accessWarnings reports a node that admits other callers or peers than most nodes do. Nothing else shows
+// that, because each node lists only the API keys in its own file. It must not advise copying a file, which
+// could bring a revoked API key back.
+func accessWarnings(id string, statuses map[string]nodeStatus) []string {
+	counts := map[string]int{}
+	reference := ""
+	for _, other := range slices.Sorted(maps.Keys(statuses)) {
+		digest := statuses[other].Access
+		if digest == "" {
+			continue
+		}
+		counts[digest]++
+		if counts[digest] > counts[statuses[reference].Access] {
+			reference = other
+		}
+	}
+	own := statuses[id].Access
+	if own == "" || own == statuses[reference].Access {
+		return nil
+	}
+	return []string{"has loaded a different Auth or cluster secret than " + reference + "; either may be outdated, so compare their files and reload both"}
 }
 
 // change submits a change to Raft's configuration and waits for it to commit. Raft makes one change

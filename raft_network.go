@@ -118,6 +118,14 @@ func (nw *network) setSecrets(secrets []nodeSecret) error {
 	return nil
 }
 
+// rotationWarnings reports a rotation of the cluster secret that is not finished.
+func (nw *network) rotationWarnings() []string {
+	if ring := nw.keyring.Load(); ring == nil || len(ring.secrets) == 1 {
+		return nil
+	}
+	return []string{"accepts more than one cluster secret; finish the rotation"}
+}
+
 // closeIdleConnections makes the next RPCs and forwarded writes dial again.
 func (nw *network) closeIdleConnections() {
 	nw.rpcTransport.Load().CloseIdleConnections()

@@ -124,6 +124,9 @@ type nodeStatus struct {
 	SyncFailure string `json:"syncFailure,omitzero"` // see readIndex.syncFailure
 	CallerClone string `json:"callerClone,omitzero"` // why it takes the caller for a clone; see checkMove
 
+	// Access is config.accessDigest, or empty from older nodes. It must stay out of nodeRow, which the API returns.
+	Access string `json:"access,omitzero"`
+
 	Knows    []opName `json:"knows"`    // see gatedOps
 	KnowsApp bool     `json:"knowsApp"` // the role app; a leader of 2d1cdcc asks for it
 
@@ -401,6 +404,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Time:     wallClock(),
 
 		SyncFailure: n.readIndex.syncFailure(),
+		Access:      *n.accessDigest.Load(),
 	}
 	if n.disk.logLost.Load() {
 		status.LogLost = true
@@ -412,7 +416,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 	if n.warnings != nil {
 		status.Warnings = n.warnings()
 	}
-	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings(), n.members.unjoinedWarnings())
+	status.Warnings = slices.Concat(status.Warnings, n.peers.cloneWarnings(), n.members.unjoinedWarnings(), n.network.rotationWarnings())
 	if reason := n.members.waitReason.Load(); reason != nil && status.Holds == holdsNothing {
 		status.Warnings = append(status.Warnings, *reason)
 	}
