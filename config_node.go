@@ -77,14 +77,13 @@ func hasOnlyWaited(dir string) bool {
 	return err == nil && !identity.Used
 }
 
-// appliedRecord returns the ID in nodeIDFile if it had a part in choosing this node's ID, or else "".
-func (c *config) appliedRecord() string {
-	isInferred := c.file != "" && c.flags.nodeID == "" && !c.setsNodeID
+// appliedRecord is recordedNodeID if this node's ID was inferred among several, and otherwise returns "".
+func (c *config) appliedRecord() (string, error) {
+	isInferred := len(c.Cluster.Nodes) > 1 && c.flags.nodeID == "" && !c.setsNodeID
 	if !isInferred {
-		return ""
+		return "", nil
 	}
-	recorded, _ := c.recordedNodeID(c.file) // detectNodeID ignores an unusable file too
-	return recorded
+	return c.recordedNodeID(c.file)
 }
 
 // checkOwnAddress returns an error if this machine has stayed one node, but has the IP address of another.
@@ -92,7 +91,8 @@ func (c *config) appliedRecord() string {
 func (c *config) checkOwnAddress() error {
 	self := c.Cluster.NodeId
 	other := c.node(c.onlyNodeAt(isLocalIP))
-	if c.appliedRecord() == "" || other.Id == "" || other.Id == self {
+	recorded, _ := c.appliedRecord() // nodeIDAdvice reports the error
+	if recorded == "" || other.Id == "" || other.Id == self {
 		return nil
 	}
 	return fmt.Errorf("this machine last ran as %s, but has the address %s, which %s lists for %s; "+
@@ -100,9 +100,12 @@ func (c *config) checkOwnAddress() error {
 		self, other.Address, c.file, other.Id, serviceNodeDir(self), nodeIDFile)
 }
 
-// nodeIDAdvice returns what to do if detectNodeID has overruled nodeIDFile, or else "".
+// nodeIDAdvice returns what to do if detectNodeID has overruled nodeIDFile or could not use it, or else "".
 func (c *config) nodeIDAdvice() string {
-	recorded := c.appliedRecord()
+	recorded, err := c.appliedRecord()
+	if err != nil {
+		return fmt.Sprintf("%v; write this machine's ID there, with mode 644", err)
+	}
 	if recorded == "" || recorded == c.Cluster.NodeId {
 		return ""
 	}

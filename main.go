@@ -649,9 +649,11 @@ func (s *server) reloadConfig() (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A file with other nodes takes a restart, and discardUnusedData then needs addressFile as it is.
+	// Retiring the admin key erases what ranUnconfigured needs at the restart, if nothing is stored or if
+	// the file lists other nodes.
 	hasSameNodes := slices.Equal(next.Cluster.Nodes, s.cfg.Cluster.Nodes)
-	if next.generatesAdminKey || hasSameNodes {
+	mayRetire := hasSameNodes && s.store.applied().Revision > 0
+	if next.generatesAdminKey || mayRetire {
 		if _, err := next.loadAdminKey(); err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -67,6 +68,22 @@ func TestRebuiltMachines(t *testing.T) {
 		systemctl start confman`)
 	operator.awaitCluster(3)
 	operator.run("confman get web | grep -x GREETING=hello")
+}
+
+// TestGrowFromUnusedTrial runs every command that init prints in the directory of a trial that stored nothing.
+func TestGrowFromUnusedTrial(t *testing.T) {
+	t.Parallel()
+	c := newHostCluster(t, threeAddresses[:2]...)
+	me := c.nodes[0].admin()
+	me.retry("sudo confman ls")
+	me.run("mkdir try; cd try; confman >out 2>log & trial=$!")
+	me.retry("grep ^curl out")
+	me.run("kill $trial; wait $trial")
+	commands := printedCommands(me.run("sudo confman init " + strings.Join(c.addresses, " ")))
+	slices.Reverse(commands) // the trial's data must be in place before another node joins
+	me.run(strings.Join(commands, "\n"))
+	me.run("cd; export CONFMAN_URL='LINK'")
+	me.awaitCluster(2)
 }
 
 // TestSharedHostname grows a cluster on machines that all have the first node's short hostname. The

@@ -322,6 +322,8 @@ func TestUnknownNodeID(t *testing.T) {
 	root.run("sed -i s/alpha.example.com/10.0.1.10/ /etc/confman/confman.json")
 	root.run(check + " | grep 'node node1'")
 
+	root.run("chmod 600 /etc/confman.node; " + check + " 2>&1 | grep 'permission denied'; chmod 644 /etc/confman.node")
+
 	// The file beats a hostname, except for a node that the machine has run as more recently.
 	root.run(`sed "s/10.0.1.10/$(hostname).example.com/" /etc/confman/confman.json | install -m 0644 /dev/stdin /etc/confman/named.json`)
 	checkNamed := strings.Replace(check, "confman.json", "named.json", 1)

@@ -186,6 +186,10 @@ func TestUnusedDataIsDiscarded(t *testing.T) {
 			writeFile(t, m.file, strings.Replace(m.packageTextWithKey(), "127.0.0.1", "10.0.1.10", 1))
 			m.reload()
 		},
+		"reload of a file with the same node": func(m *machine) {
+			writeFile(t, m.file, m.packageTextWithKey())
+			m.reload()
+		},
 		"deleted admin key": func(m *machine) { removeAll(t, m.packageDir(adminKeyFile)) },
 		"killed while discarding": func(m *machine) {
 			m.kill()
@@ -280,10 +284,18 @@ func TestUnusedServerIsKept(t *testing.T) {
 }
 
 // TestReloadRetiresAdminKey checks that local commands stop using a generated admin key once a reload has
-// replaced it.
+// replaced it on a server with data. The cluster's file must still find the directory unconfigured, or a
+// machine with that node's hostname would stay node1.
 func TestReloadRetiresAdminKey(t *testing.T) {
 	t.Parallel()
 	m := newUnusedMachine(t)
+	m.storeValue("mine")
+	m.copyClusterFile()
+	m.reload()
+	if !defaultConfig().ranUnconfigured(m.data) {
+		t.Error("a reload of the cluster's file has made the directory that of the cluster's node1")
+	}
+
 	writeFile(t, m.file, m.packageTextWithKey())
 	m.reload()
 	if local, err := findLocalServer(m.dataPath); local.key != "" || err != nil {
