@@ -19,8 +19,8 @@ type ansibleSite struct {
 	printed string // by all runs
 }
 
-// play runs the playbook with more arguments, and returns how many tasks changed something.
-func (s *ansibleSite) play(args string) (changed int, output string, err error) {
+// play runs the playbook with more arguments, and reports whether a task changed something.
+func (s *ansibleSite) play(args string) (changed bool, output string, err error) {
 	s.t.Helper()
 	command := strings.TrimSpace(s.command + " -v --diff " + args)
 
@@ -33,11 +33,7 @@ func (s *ansibleSite) play(args string) (changed int, output string, err error) 
 	})
 	output = s.control.run("cat output")
 	s.printed += output
-	for _, count := range found(output, `(?m)^cm\d .* changed=(\d+) `) {
-		var n int
-		fmt.Sscan(count, &n)
-		changed += n
-	}
+	changed = found(output, `(?m)^(cm\d) .* changed=[1-9]`) != nil
 	if strings.TrimSpace(status) != "0" {
 		err = fmt.Errorf("%s failed:\n%s", command, output)
 	}
@@ -45,7 +41,7 @@ func (s *ansibleSite) play(args string) (changed int, output string, err error) 
 }
 
 // mustPlay runs the playbook, after which the cluster must be complete.
-func (s *ansibleSite) mustPlay(args string) (changed int) {
+func (s *ansibleSite) mustPlay(args string) (changed bool) {
 	s.t.Helper()
 	changed, _, err := s.play(args)
 	if err != nil {
@@ -53,6 +49,15 @@ func (s *ansibleSite) mustPlay(args string) (changed int) {
 	}
 	s.control.run(fmt.Sprintf(`[ "$(confman status | grep -cE ' (leader|follower) .* ok$')" = %d ]`, len(s.nodes)))
 	return changed
+}
+
+// mustRefuse runs the playbook, which must fail with a phrase before it changes anything.
+func (s *ansibleSite) mustRefuse(args, phrase string) {
+	s.t.Helper()
+	changed, output, err := s.play(args)
+	if err == nil || changed || !strings.Contains(strings.Join(found(output, `(?m)^(fatal: .*|.*"assertion".*)`), ""), phrase) {
+		s.t.Errorf("want a refusal with %q, got:\n%s", phrase, output)
+	}
 }
 
 // rebuild replaces a machine with one that lacks the package.
@@ -91,8 +96,8 @@ func TestAnsible(t *testing.T) {
 	s.control.run(login)
 	s.control.run("confman set web GREETING=hello")
 	s.control.run("export CONFMAN_URL=https://10.0.1.12:5000 CONFMAN_CA=production/authority.crt CONFMAN_KEY_FILE=production/operators.key")
-	if changed := s.mustPlay(""); changed != 0 {
-		t.Errorf("the second run changed %d things:\n%s", changed, s.control.run("cat output"))
+	if s.mustPlay("") {
+		t.Errorf("the second run changed something:\n%s", s.control.run("cat output"))
 	}
 
 	t.Log("a rebuilt first machine, on which someone has tried the package")
@@ -106,19 +111,36 @@ func TestAnsible(t *testing.T) {
 		t.Error("the rebuild restarted another node")
 	}
 
-	t.Log("a configured machine without its ID")
+	t.Log("refusals")
 	second := s.nodes[1].root()
-	second.run("mv /etc/confman.node .; echo '// mine' >>/etc/confman/confman.json")
-	if _, output, err := s.play(""); err == nil || !strings.Contains(output, "/etc/confman.node") {
-		t.Errorf("got no refusal:\n%s", output)
+	second.run("mv /etc/confman.node .")
+	s.mustRefuse("", "/etc/confman.node")
+	second.run("mv confman.node /etc/")
+	s.mustRefuse("-e confman_dir=/home/admin/typo", "config_path")
+	s.control.run("[ ! -e typo ]; cp production/confman.json good.json")
+	for edit, want := range map[string]string{`s/"Join": true/"Join": false/`: "Join", "s/10.0.1.11/10.0.1.21/": "Address"} {
+		s.control.run("sed '" + edit + "' good.json >production/confman.json")
+		s.mustRefuse("", want)
 	}
-	second.run("grep mine /etc/confman/confman.json; mv confman.node /etc/")
 
-	t.Log("an upgrade and a renewal, with a comment in the file")
+	t.Log("a node that a bad file has stopped, one that an interrupted run has not restarted, and a lost system with its volume")
+	s.control.run(`sed 's,"Join",// &,' good.json >production/confman.json`)
+	second.run("echo '\"ApiKeys\"' >/etc/confman/confman.json; systemctl stop confman")
+	s.nodes[2].root().run("touch /etc/confman/confman.json")
+	first := s.nodes[0].root()
+	const identity = "jq .identity /var/lib/confman/node1/identity"
+	volume := first.run(identity)
+	first.run("dpkg -r confman; rm -r /etc/confman /etc/confman.node")
+	s.mustPlay("")
+	s.control.run(`grep -E '^ *"Join": true' production/confman.json`)
+	if serviceTime(s.nodes[2], "ActiveEnter") == before || first.run(identity) != volume {
+		t.Errorf("want node3 restarted, and node1 on its volume:\n%s", s.control.run("cat output"))
+	}
+
+	t.Log("an upgrade and a renewal")
 	s.control.run(`dpkg-deb -R /mnt/confman_amd64.deb newer
 		sed -i 's/^Version: 1/Version: 2/' newer/DEBIAN/control
 		dpkg-deb --root-owner-group -Z none --build newer confman_amd64.deb
-		sed -i '1i // production' production/confman.json
 		certificate() { curl -sk -w '%{certs}' -o /dev/null https://$1:5000/health; }
 		old=$(certificate 10.0.1.10)`)
 	start := serviceTime(s.nodes[0], "ActiveEnter")

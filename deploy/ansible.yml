@@ -1,29 +1,33 @@
-# Runs Confman's servers on Debian or Ubuntu. The control host needs confman, openssl, and access to port 5000.
-# Run: ansible-playbook -i INVENTORY deploy/ansible.yml
-#
-#   [confman]
-#   # One line for each machine, with the address that peers and clients use. Add new ones at the end.
-#   cm1 ansible_host=10.0.1.10
-#   [confman:vars]
-#   confman_deb=/path/to/confman_amd64.deb
-#   # Gets confman.json, the CA, and the admin API key in operators.key. BACK IT UP.
-#   confman_dir=/path/to/production
-#
-# Run it again to rebuild a machine at its address, add machines, or roll out a new package or an edit of
-# confman.json. It renews the certificate in its last 90 days, or with -e renew=true. It changes a running
-# node only while all are healthy. For an expired certificate, see docs/operations.md; for a lost quorum, docs/recovery.md.
-- name: Set up blank machines
+# Installs, rebuilds, grows and upgrades a Confman cluster on Debian or Ubuntu, and renews its certificate.
+# The inventory is in docs/install.md#install-with-ansible, and the rest in docs/reference/configuration.md#ansible.
+- name: Set up the machines that are blank or down
   hosts: confman
   become: true
   gather_facts: false
   any_errors_fatal: true
   vars: &vars
     addresses: "{{ groups.confman | map('extract', hostvars, 'ansible_host') | list }}"
-    config: "{{ lookup('file', confman_dir + '/confman.json') | string }}"
-    has_join: "{{ config is search('.Join.: *true') }}"
+    config_path: "{{ confman_dir }}/confman.json"
+    comments: '(?ms)(^|\s)(//.*?$|/\*.*?\*/)'
+    config: "{{ (lookup('file', config_path) if config_path is exists else '') | regex_replace(comments, '') | string }}"
     id_pattern: '"Id":\s*"([^"]+)",\s*"Address":\s*"{{ hostvars[inventory_hostname].ansible_host | regex_escape }}"'
     node_id: "{{ config | regex_findall(id_pattern) | first }}"
+    node_files: [api.key, api.crt, confman.json] # a machine counts as blank until it has the last
   tasks:
+    - name: Refuse a configured machine that lacks /etc/confman.node, instead of replacing its files
+      shell: |
+        grep -qisE '"(Secrets?|ApiKeys)"' /etc/confman/confman.json || exec echo blank
+        ls /etc/confman.node >&2 && if ss -Hltn 'sport = 5000' | grep -q .; then echo up; else echo down; fi
+      register: machine
+      <<: &read_only {changed_when: false, check_mode: false}
+    - name: Check confman_dir against the inventory
+      assert:
+        that:
+          - confman_dir is abs
+          - config_path is exists or machine.stdout == 'blank'
+          - config is not search('(?i)"NodeId"|"Join"\\s*:\\s*false')
+          - config | regex_findall('"Address":\\s*"(.*?)"') | difference(addresses + ['127.0.0.1']) == []
+        fail_msg: See docs/reference/configuration.md#ansible for what this check requires.
     - name: Run init if the certificate is missing, expires soon or lacks a node
       shell: |
         set -e; umask 077; mkdir -p {{ confman_dir | quote }}; cd {{ confman_dir | quote }}
@@ -32,40 +36,29 @@
           [ -e confman.json ] || [ ! -w /etc/confman ] || cp /usr/share/confman/confman.json . # else init configures this host
           confman init {{ addresses | map('quote') | join(' ') }} >>operators.key; echo changed
         fi
-      <<: &local {delegate_to: localhost, become: false}
-      run_once: true
+      <<: &once_locally {delegate_to: localhost, become: false, run_once: true}
       register: init
       changed_when: "'changed' in init.stdout_lines"
-    - name: Check confman.json
-      command: confman -check -config {{ confman_dir | quote }}/confman.json -node {{ node_id }}
-      <<: *local
-      run_once: true
-      changed_when: false
-    - name: Refuse a configured machine that lacks /etc/confman.node, instead of replacing its files
-      shell: grep -qisE '"(Secrets?|ApiKeys)"' /etc/confman/confman.json || exec echo blank; ls /etc/confman.node
-      register: machine
-      changed_when: false
-      check_mode: false
+    - command: confman -check -config {{ config_path | quote }} -node {{ node_id }}
+      <<: [*once_locally, *read_only]
     - copy: {src: "{{ confman_deb }}", dest: /var/cache/confman.deb, mode: "0644"}
     - when: machine.stdout == 'blank'
       block:
+        - name: Move aside the data of a standalone server, before the package can run one on a kept volume
+          shell: cd /var/lib/confman && [ -s node1/address ] || exit 0; systemctl stop confman; mv node1 "$(mktemp -d old.XXX)"
         - &package {apt: {deb: /var/cache/confman.deb}} # an upgrade restarts the node
-        - name: Stop the package's server, and move its data aside unless the cluster is new
-          shell: |
-            set -e; systemctl stop confman; cd /var/lib/confman
-            {{ '[ ! -s node1/address ] || mv node1 "$(mktemp -d unused.XXX)"' if has_join else '' }}
+        - systemd: {name: confman, state: stopped}
         - copy: {content: "{{ node_id }}\n", dest: /etc/confman.node, mode: "0644"}
-        - &files
-          copy: {src: "{{ confman_dir }}/{{ item }}", dest: /etc/confman/, group: confman, mode: "0640"}
-          loop: [api.key, api.crt, confman.json] # the machine counts as blank until it has the last
-          diff: false # they hold secrets
-          register: files
+    - &files
+      copy: {src: "{{ confman_dir }}/{{ item }}", dest: /etc/confman/, group: confman, mode: "0640"}
+      loop: "{{ node_files }}"
+      when: machine.stdout != 'up' or status is defined
+      diff: false # they hold secrets
     - &join
       name: Once every machine has its files, keep later ones from forming another cluster
-      replace: {path: "{{ confman_dir }}/confman.json", regexp: '("Cluster": \{)(\s*"Join": false,)?', replace: '\1\n    "Join": true,'}
-      when: not has_join and (ansible_limit is not defined or status is defined)
-      <<: *local
-      run_once: true
+      replace: {path: "{{ config_path }}", regexp: '(?i)("Cluster"\s*:\s*\{)', replace: '\1\n    "Join": true,'}
+      when: config is not search('(?i)"Join"') and (ansible_limit is not defined or status is defined)
+      <<: *once_locally
       diff: false
     - systemd: {name: confman, enabled: true, state: started}
 
@@ -85,14 +78,17 @@
         CONFMAN_CA: "{{ confman_dir }}/authority.crt"
         CONFMAN_KEY: ""
         CONFMAN_KEY_FILE: "{{ confman_dir }}/operators.key"
-      <<: *local
+      <<: [*once_locally, *read_only]
       register: status
       until: status.rc == 0 and node_id in (status.stdout | from_json).nodes | selectattr('voter') | map(attribute='id')
       retries: "{{ confman_retries | default(20) }}"
-      changed_when: false
-      check_mode: false
     - *join
     - *package
     - *files
-    - {systemd: {name: confman, state: restarted}, when: files is changed}
+    - name: Restart the node if it started before its files changed, also in an interrupted run
+      shell: |
+        cd /etc/confman; newer=$(find {{ node_files | join(' ') }} -newer /var/lib/confman/{{ node_id }}/lock) || exit
+        [ -z "$newer" ] || { systemctl restart confman && echo restarted; }
+      register: restart
+      changed_when: restart.stdout == 'restarted'
     - *wait
