@@ -283,6 +283,32 @@ func TestUnusedServerIsKept(t *testing.T) {
 	}
 }
 
+// TestMemberIsKept reinstalls a machine over the volume of a member. Its cluster has stored nothing, but the
+// directory holds that member's vote.
+func TestMemberIsKept(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2, fastElections)
+	machines := newMachines(t, c)
+	for _, m := range machines {
+		m.copyClusterFile()
+		m.install()
+	}
+	c.waitReady()
+	machines[1].kill()
+
+	m := machines[0]
+	before := identityIn(m.data)
+	for _, file := range []string{m.packageText, m.clusterText} {
+		writeFile(t, m.file, file)
+		m.restart()
+		m.awaitStart()
+	}
+	m.kill()
+	if identityIn(m.data) != before {
+		t.Error("the directory was discarded")
+	}
+}
+
 // TestReloadRetiresAdminKey checks that local commands stop using a generated admin key once a reload has
 // replaced it on a server with data. The cluster's file must still find the directory unconfigured, or a
 // machine with that node's hostname would stay node1.
