@@ -107,7 +107,7 @@ func (s *succession) logIn(h *host) {
 func (s *succession) replaceOperators() {
 	generated := strings.Split(strings.TrimSpace(s.root.run(s.block("docs/recovery.md", "confman -keygen"))), "\n")
 	writeFile(s.t, s.share("safe/successor.apikey"), generated[0])
-	filter := `.Auth.ApiKeys = [` + generated[1] + ` + {Name: "successor", Principal: "successor", Role: "admin"}]`
+	filter := `.Auth.ApiKeys = [` + generated[1] + ` + {Name: "successor", Role: "admin"} | del(.Principal)]`
 	s.editFiles(filter, s.nodes[:2]...)
 	s.logIn(s.nodes[0])
 	s.root.retry("confman status | grep '^node3 .*Auth'")
