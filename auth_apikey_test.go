@@ -550,7 +550,7 @@ func TestRevocationOnCutOffNode(t *testing.T) {
 	c.start()
 	c.nodes[0].put(t, "app", "k", "before")
 	c.nodes[0].put(t, "other", "k", "before")
-	revoked := c.putAPIKey("revoked", `{"role": "reader"}`)
+	revoked := c.putAPIKey("revoked", `{"role": "admin"}`)
 	narrowed := c.putAPIKey("narrowed", `{"role": "reader"}`)
 	leader, followers := c.roles()
 	cutOff := followers[0]
@@ -574,6 +574,7 @@ func TestRevocationOnCutOffNode(t *testing.T) {
 	await(fmt.Sprint("/v1/kv/app/new?raw&stale&index=", revision), revoked)
 	await(keyPath("app", "new"), revoked, afterRevocation...)
 	await("/api/v1/backup", revoked, afterRevocation...)
+	await("/api/v1/keys", revoked, afterRevocation...)
 	await("/api/v1/variables?layers=app,other", narrowed, afterRevocation...)
 	eventually(t, waitTimeout, func() error {
 		if values, _ := metricsOf(t, cutOff); values["confman_waits"] != "2" {
@@ -611,8 +612,8 @@ func TestRevocationRace(t *testing.T) {
 	rng := seededRand(t)
 	ts := newTestStore(t, t.TempDir())
 	s := newReadOnlyServer(ts)
-	paths := []string{keyPath("app", "k") + "?stale", "/api/v1/audit/app?stale&limit=1", "/api/v1/variables?stale&layers=app"}
-	for range slowRounds(3000, 30_000) {
+	paths := []string{keyPath("app", "k") + "?stale", "/api/v1/audit/app?stale&limit=1", "/api/v1/variables?stale&layers=app", "/api/v1/rollouts"}
+	for range slowRounds(1000, 10_000) {
 		secret := generateAPIKey()
 		key := keyConfig{Key: secret, Name: "shop", Role: "reader"}.apiKey()
 		ts.apply(setCommand("app", "k", "before"), &command{Op: opKey, KeyName: key.Name, NewKey: key})

@@ -107,8 +107,9 @@ func warnAboutReusedKeys(certFile, keyFile string) {
 	if len(keyFiles) == 0 {
 		return
 	}
-	warnf("reusing %s, so anyone with a copy can still impersonate the server; to prevent that, move away %s and %s, and repeat this command",
-		strings.Join(keyFiles, " and "), strings.Join(keyFiles, ", "), certFile)
+	dir, _ := os.Getwd() // init may have left the user's directory
+	warnf("reusing %s, so anyone with a copy can still impersonate the server; to prevent that, move %s and %s out of %s, and repeat this command",
+		strings.Join(keyFiles, " and "), strings.Join(keyFiles, ", "), certFile, dir)
 }
 
 // futureCAError returns the error for a CA that is not valid yet. The remedy lists the names,

@@ -108,7 +108,7 @@ func (s *server) longPoll(c *request, topics []string, timeout time.Duration, tr
 	expired := time.After(min(time.Until(c.start.Add(timeout)), c.caller.maxWait()))
 
 	for last := false; ; {
-		if _, err := c.reauthorizeApplied(); err != nil {
+		if err := c.reauthorizeApplied(); err != nil {
 			return err
 		}
 		done, err := try(last)
