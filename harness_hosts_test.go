@@ -461,6 +461,14 @@ func openGuide(t *testing.T, page string, oldnew ...string) *guide {
 	return &guide{t, page, manualBlocks(t, page), strings.NewReplacer(oldnew...)}
 }
 
+// blockWith returns the commands of the first block of a page that contains a text.
+func (n *hostNetwork) blockWith(page, text string, oldnew ...string) string {
+	n.t.Helper()
+	g := openGuide(n.t, page, oldnew...)
+	g.skipTo(text)
+	return g.take(text).text
+}
+
 // index returns the position of the next block that contains a command.
 func (g *guide) index(command string) int {
 	g.t.Helper()

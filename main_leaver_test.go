@@ -47,21 +47,13 @@ func TestManualAdminLeaves(t *testing.T) {
 	})
 }
 
-// block returns the commands of the first block of a page that contains a text.
-func (s *succession) block(page, text string, oldnew ...string) string {
-	s.t.Helper()
-	g := openGuide(s.t, page, oldnew...)
-	g.skipTo(text)
-	return g.take(text).text
-}
-
 func foundCluster(t *testing.T) *succession {
 	c := newHostCluster(t, threeAddresses...)
 	c.grow()
 	s := &succession{hostCluster: c, root: c.nodes[0].root()}
 	s.root.run("mkdir /mnt/leaver /mnt/safe")
-	s.root.run(s.block("docs/secrets.md", "share -always '*' spare"))
-	s.root.run(s.block("docs/first-week.md", "/etc/cron.d/confman"))
+	s.root.run(s.blockWith("docs/secrets.md", "share -always '*' spare"))
+	s.root.run(s.blockWith("docs/first-week.md", "/etc/cron.d/confman"))
 	s.root.run(`echo the-old-password | confman set shop-production GREETING=hello -secret DB_PASSWORD
 		echo the-old-password | confman set shop-dev -secret DB_PASSWORD
 		confman set common-production LOG_LEVEL=warn
@@ -84,7 +76,7 @@ func (s *succession) startApp(configure string) {
 	s.app.installPackage()
 	installShop(s.app, "shop", 8000)
 	s.app.root().run(configure)
-	s.app.root().run(s.block("docs/run.md", "shop.service"))
+	s.app.root().run(s.blockWith("docs/run.md", "shop.service"))
 }
 
 // editFiles applies a jq filter to the file of each given node, and reloads that.
@@ -105,7 +97,7 @@ func (s *succession) logIn(h *host) {
 }
 
 func (s *succession) replaceOperators() {
-	generated := strings.Split(strings.TrimSpace(s.root.run(s.block("docs/recovery.md", "confman -keygen"))), "\n")
+	generated := strings.Split(strings.TrimSpace(s.root.run(s.blockWith("docs/recovery.md", "confman -keygen"))), "\n")
 	writeFile(s.t, s.share("safe/successor.apikey"), generated[0])
 	filter := `.Auth.ApiKeys = [` + generated[1] + ` + {Name: "successor", Role: "admin"} | del(.Principal)]`
 	s.editFiles(filter, s.nodes[:2]...)
@@ -139,7 +131,7 @@ func (s *succession) replaceCA() {
 }
 
 func (s *succession) replaceSpare(hasSpare bool) {
-	commands := s.block("docs/secrets.md", "spare-2")
+	commands := s.blockWith("docs/secrets.md", "spare-2")
 	if hasSpare {
 		s.root.run(commands)
 		return
@@ -155,12 +147,12 @@ func (s *succession) replaceSpare(hasSpare bool) {
 
 func (s *succession) replaceOtherKeys() {
 	const page = "docs/security.md"
-	s.root.run(s.block(page, "key add shop-2", "shop-production >shop-2.key", "common-production,shop-production", "spare.age", "spare-2.age"))
+	s.root.run(s.blockWith(page, "key add shop-2", "shop-production >shop-2.key", "common-production,shop-production", "spare.age", "spare-2.age"))
 	s.root.run("cp prod-2.age /mnt/")
 	s.app.root().run("mv /mnt/prod-2.age /etc/shop/prod.age; echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env; systemctl restart shop")
 	s.root.retry("confman programs shop-production | grep 'running.*shop-2'")
-	s.root.run(s.block(page, "key rm shop"))
-	unshare, _, _ := strings.Cut(s.block(page, "unshare", "spare.age", "spare-2.age"), "\n")
+	s.root.run(s.blockWith(page, "key rm shop"))
+	unshare, _, _ := strings.Cut(s.blockWith(page, "unshare", "spare.age", "spare-2.age"), "\n")
 	s.root.run(unshare)
 	s.root.run("confman key add ci-2 -role admin >ci-2.key; confman key rm ci")
 }
@@ -189,7 +181,7 @@ func (s *succession) restoreElsewhere() {
 	s.root = s.nodes[0].root()
 	s.logIn(s.nodes[0])
 	s.root.awaitCluster(3)
-	s.root.run(s.block("docs/first-week.md", "/etc/cron.d/confman"))
+	s.root.run(s.blockWith("docs/first-week.md", "/etc/cron.d/confman"))
 	s.startApp("cp -r /mnt/safe/shop /etc/")
 }
 

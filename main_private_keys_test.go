@@ -77,14 +77,6 @@ func TestManualKeepsPrivateKeys(t *testing.T) {
 	c.checkRemoved()
 }
 
-// blockWith returns the commands of the first block of a page that contains a text.
-func (c *smallCompany) blockWith(page, text string, oldnew ...string) string {
-	c.t.Helper()
-	g := openGuide(c.t, page, oldnew...)
-	g.skipTo(text)
-	return g.take(text).text
-}
-
 func (c *smallCompany) setSecret(name, value string) {
 	c.t.Helper()
 	ns, key, _ := strings.Cut(name, " ")
