@@ -427,9 +427,10 @@ func (s *shell) waitForCache(ns, text string) {
 // them behave the same with and without the supervisor.
 func TestRunTransparentInScripts(t *testing.T) {
 	t.Parallel()
-	const sigintHandler = `python3 -c 'import signal, os, sys, time
+	// os.system would ignore a SIGINT that arrives before "ready" has exited.
+	const sigintHandler = `python3 -c 'import signal, os, subprocess, time
 signal.signal(signal.SIGINT, lambda *a: (os.system("note told"), os._exit(0)))
-os.system("ready")
+subprocess.call("ready", shell=True)
 while 1: time.sleep(1)'`
 	c := sharedCluster(t)
 	c.nodes[0].put(t, "run-scripts", "LEVEL", "1")
