@@ -162,7 +162,7 @@ func TestAccessWarnings(t *testing.T) {
 // TestFileKeysAreMarked checks that only a terminal shows which API keys are from the file.
 func TestFileKeysAreMarked(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
+	n := startCluster(t, 1).nodes[0]
 	n.addKey(t, "not-in-the-file", "reader")
 	s := newShell(t, adminKey, n)
 	out := s.wantInTerminal(0, "", nil, "key")
