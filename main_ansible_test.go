@@ -148,10 +148,11 @@ func TestAnsible(t *testing.T) {
 	for _, h := range s.nodes {
 		h.root().run("dpkg -s confman | grep -x 'Version: 2'")
 		s.control.run(`[ "$(certificate ` + h.address + `)" != "$old" ]`)
-		stops := found(h.root().run("journalctl -u confman -o short-monotonic | cat"), `(?m)^\[ *(\d+)\.\d+\] .* Stopping `)
-		var upgraded int64 // the package restarts the node, and then the new files do
-		fmt.Sscan(stops[len(stops)-2], &upgraded)
-		if upgraded < start/1e6 {
+		// The package restarts the node, and then the new files do.
+		const lastButOneStop = `journalctl -u confman -o json | jq -rs 'map(select(.MESSAGE | startswith("Stopping")))[-2].__MONOTONIC_TIMESTAMP'`
+		var upgraded int64
+		fmt.Sscan(h.root().run(lastButOneStop), &upgraded)
+		if upgraded < start {
 			t.Errorf("%s stopped before the previous node had restarted", h.name)
 		}
 		start = serviceTime(h, "ActiveEnter")
