@@ -1,14 +1,24 @@
 //go:build integration
 
-// A test that builds the image, and follows the manual's Docker commands with Podman.
+// Tests of the manual's commands for containers: for Docker with Podman, and for Kubernetes with an
+// API server that has no kubelet.
 
 package main
 
 import (
+	"cmp"
+	"context"
+	"crypto/rand"
 	"fmt"
+	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 )
 
 // containerGuide needs a container engine, so only TestManualDocker runs its sh blocks.
@@ -187,4 +197,296 @@ func TestManualDocker(t *testing.T) {
 
 	outputs := runBlocks(t, s, goLocations(t)+podmanScript)
 	checkBlockOutputs(t, "docs/install.md or "+containerGuide, s, outputs)
+}
+
+// kubectlScript imitates the two kubectl commands that need a container. Like the real one, cp creates
+// its file with mode 0666, less the umask.
+const kubectlScript = `set -euo pipefail
+umask 022
+kubectl() {
+	case " $* " in
+	*" exec "*) grep -oP ' -data \K\S+' <<<"$*" >restored ;;
+	*" cp "*) echo backup >"${!#}" ;;
+	*) command kubectl "$@" ;;
+	esac
+}
+`
+
+// A kubeInstall is a Kubernetes namespace that enforces the Pod Security level "restricted", in which
+// the server has been installed as in docs/kubernetes.md.
+type kubeInstall struct {
+	*shell // in the saved directory
+	t      *testing.T
+	ns     string
+
+	mu       sync.Mutex        // protects dataDirs
+	dataDirs map[string]string // by the UID of the pod, as of its start
+}
+
+func installOnKubernetes(t *testing.T) *kubeInstall {
+	optIn(t, "CONFMAN_KUBERNETES")
+	t.Parallel()
+	api := connectKubernetes(t).admin
+	api.namespace = "t" + strings.ToLower(rand.Text()[:8])
+	k := &kubeInstall{shell: newShell(t, ""), t: t, ns: api.namespace, dataDirs: map[string]string{}}
+	k.env = append(k.env, "PATH="+k.binDir()+":"+os.Getenv("PATH"))
+	if err := os.CopyFS(filepath.Join(k.dir, "deploy"), os.DirFS("deploy")); err != nil {
+		t.Fatal(err)
+	}
+
+	g := k.open("docs/kubernetes.md")
+	k.bash(g.take("KEY=").text)
+	printed := k.bash(g.take("create namespace").text)
+	t.Cleanup(func() { kubectl(t, "delete", "namespace", k.ns, "--wait=false") })
+	kubectl(t, "label", "namespace", k.ns, "pod-security.kubernetes.io/enforce=restricted")
+
+	var kubelet sync.WaitGroup
+	kubelet.Go(func() {
+		for t.Context().Err() == nil {
+			k.startPods(t.Context(), &api)
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+	t.Cleanup(kubelet.Wait)
+	for _, command := range printedKubectl(printed) {
+		if !strings.Contains(command, "port-forward") {
+			k.bash(command)
+		}
+	}
+	return k
+}
+
+// printedKubectl returns the commands that init has printed, in order.
+func printedKubectl(output string) (commands []string) {
+	for line := range strings.Lines(output) {
+		if strings.HasPrefix(line, "  kubectl ") {
+			commands = append(commands, line)
+		}
+	}
+	return commands
+}
+
+func (k *kubeInstall) open(page string) *guide {
+	return openGuide(k.t, page, "-n confman", "-n "+k.ns, "namespace confman", "namespace "+k.ns)
+}
+
+// bash runs a script in the saved directory, and returns its combined output.
+func (k *kubeInstall) bash(script string) string {
+	k.t.Helper()
+	ctx, cancel := context.WithTimeout(k.t.Context(), 2*waitTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-c", kubectlScript+script)
+	cmd.Dir = k.dir
+	cmd.Env = k.command().Env
+	cmd.WaitDelay = time.Second
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		k.t.Fatalf("%s\nfailed: %v\n%s", script, err, out)
+	}
+	return string(out)
+}
+
+func (k *kubeInstall) kubectl(line string) string {
+	k.t.Helper()
+	return kubectl(k.t, strings.Fields("-n "+k.ns+" "+line)...)
+}
+
+// A serverPod has the fields of a pod that decide its data directory.
+type serverPod struct {
+	Metadata kubeMetadata `json:"metadata"`
+	Spec     struct {
+		Containers []struct {
+			Args    []string `json:"args"`
+			EnvFrom []struct {
+				ConfigMapRef struct {
+					Name     string `json:"name"`
+					Optional bool   `json:"optional"`
+				} `json:"configMapRef"`
+			} `json:"envFrom"`
+		} `json:"containers"`
+	} `json:"spec"`
+}
+
+// dataDir returns the data directory with which a kubelet would now start the pod.
+func (p serverPod) dataDir(ctx context.Context, api *kubeClient) (string, error) {
+	container := p.Spec.Containers[0]
+	env := kubeData{}
+	for _, source := range container.EnvFrom {
+		ref := source.ConfigMapRef
+		object, err := api.getObject(ctx, kubeName{kubeConfigMap, ref.Name})
+		if err != nil {
+			return "", err
+		}
+		if object.data == nil && !ref.Optional {
+			return "", fmt.Errorf("the ConfigMap %s is missing", ref.Name)
+		}
+		maps.Copy(env, object.data)
+	}
+	_, dir, _ := strings.Cut(strings.Join(container.Args, " "), "-data ")
+	for name, value := range env {
+		dir = strings.ReplaceAll(dir, "$("+name+")", value)
+	}
+	return cmp.Or(dir, "/data"), nil // the image's
+}
+
+// startPods reports each new pod as ready, except those of jobs. After an error, the next call retries.
+func (k *kubeInstall) startPods(ctx context.Context, api *kubeClient) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	ready := kubeFields{"phase": "Running", "conditions": []kubeFields{{"type": "Ready", "status": "True"}}}
+	pods, _, _ := listKube[serverPod](ctx, api, "pod", "")
+	for _, p := range pods {
+		uid := p.Metadata.UID
+		if k.dataDirs[uid] != "" || p.Metadata.controller().Kind == "Job" {
+			continue
+		}
+		dir, err := p.dataDir(ctx, api)
+		if err != nil {
+			continue
+		}
+		path := api.collection("pod") + "/" + p.Metadata.Name + "/status"
+		patch := kubeFields{"metadata": kubeFields{"uid": uid}, "status": ready}
+		if _, err := api.do(ctx, "", "PATCH", path, patch, &struct{}{}); err == nil {
+			k.dataDirs[uid] = dir
+		}
+	}
+}
+
+// wantDataDir waits for three running servers, which must all have started with a data directory.
+func (k *kubeInstall) wantDataDir(when, want string) {
+	k.t.Helper()
+	k.bash("kubectl -n " + k.ns + " rollout status statefulset/confman")
+	var got []string
+	eventually(k.t, waitTimeout, func() error {
+		uids := strings.Fields(k.kubectl("get pods -l app=confman -o jsonpath={.items[*].metadata.uid}"))
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		got = nil
+		for _, uid := range uids {
+			got = append(got, k.dataDirs[uid])
+		}
+		if len(got) != 3 || slices.Contains(got, "") {
+			return fmt.Errorf("%s: got the data directories %q, want three running pods", when, got)
+		}
+		return nil
+	})
+	if !slices.Equal(got, []string{want, want, want}) {
+		k.t.Fatalf("%s: got the data directories %q, want %s", when, got, want)
+	}
+}
+
+// wantDataDirKept applies the shipped manifest, and then replaces every pod.
+func (k *kubeInstall) wantDataDirKept(want string) {
+	k.t.Helper()
+	k.kubectl("apply -f deploy/kubernetes.yaml")
+	k.wantDataDir("after applying the manifest", want)
+	k.kubectl("delete pods -l app=confman")
+	k.wantDataDir("after replacing the pods", want)
+}
+
+// restore runs the guide's commands unchanged, and returns the directory into which they have restored.
+func (k *kubeInstall) restore() string {
+	k.t.Helper()
+	g := k.open(containerGuide)
+	k.writeText("confman.backup", "")
+	k.bash(g.snippet(" exec ") + g.snippet("--replicas=0"))
+	return strings.TrimSpace(text(k.t, filepath.Join(k.dir, "restored")))
+}
+
+func TestKubernetesGuideRestore(t *testing.T) {
+	k := installOnKubernetes(t)
+	k.wantDataDir("after the installation", "/data")
+	used := []string{"/data"}
+	for range 2 {
+		dir := k.restore()
+		if slices.Contains(used, dir) || !strings.HasPrefix(dir, "/data/") {
+			t.Fatalf("restored into %q, want a directory in /data other than %q", dir, used)
+		}
+		used = append(used, dir)
+		k.wantDataDir("after the restore", dir)
+		k.wantDataDirKept(dir)
+		time.Sleep(time.Second) // the name of the directory has the time
+	}
+}
+
+// TestKubernetesGuideUpgrade starts from a manifest whose args name the restored directory.
+func TestKubernetesGuideUpgrade(t *testing.T) {
+	k := installOnKubernetes(t)
+	k.writeText("edited.yaml", strings.ReplaceAll(text(t, "deploy/kubernetes.yaml"), "$(DATA)", "/data/2"))
+	k.kubectl("apply -f " + filepath.Join(k.dir, "edited.yaml"))
+	k.wantDataDir("before the upgrade", "/data/2")
+
+	k.bash(k.open("docs/reference/architecture.md").snippet("create configmap"))
+	k.wantDataDirKept("/data/2")
+	k.wantDataDirKept(k.restore())
+}
+
+func TestKubernetesGuideFetch(t *testing.T) {
+	k := installOnKubernetes(t)
+	k.writeText("nightly.backup", "")
+	file := filepath.Join(k.dir, "nightly.backup")
+	if err := os.Chmod(file, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	fetch := k.open(containerGuide).snippet("run fetch")
+	fetch = strings.Replace(fetch, "delete pod fetch", "get pod fetch -o json >pod.json; kubectl -n "+k.ns+" delete pod fetch", 1)
+	for range 2 {
+		k.bash(fetch)
+		if info, err := os.Stat(file); err != nil || info.Size() == 0 || info.Mode() != 0o600 {
+			t.Errorf("got the file %v (%v), want a backup with mode 0600", info, err)
+		}
+	}
+	same(t, "user", found(text(t, "deploy/backup.yaml"), `runAsUser: (\d+)`),
+		found(text(t, filepath.Join(k.dir, "pod.json")), `"runAsUser": (\d+)`))
+}
+
+// TestKubernetesGuideAlert checks that the guide's command shows only a successful backup.
+func TestKubernetesGuideAlert(t *testing.T) {
+	k := installOnKubernetes(t)
+	lastSuccess := k.open(containerGuide).snippet(".status.lastSuccessfulTime")
+	k.kubectl("apply -f deploy/backup.yaml")
+	k.kubectl("create job first-backup --from=cronjob/confman-backup")
+	endPod := func(phase string) {
+		var pod string
+		eventually(t, waitTimeout, func() error {
+			pod = k.kubectl("get pods -l job-name --field-selector status.phase=Pending -o name")
+			if pod == "" {
+				return fmt.Errorf("the job has no pod that could end as %s", phase)
+			}
+			return nil
+		})
+		k.kubectl("patch " + pod + ` --subresource=status --type=merge -p {"status":{"phase":"` + phase + `"}}`)
+	}
+
+	endPod("Failed")
+	k.kubectl("wait --for=jsonpath={.status.failed}=1 job/first-backup --timeout=5m")
+	if got := k.bash(lastSuccess); got != "" {
+		t.Errorf("got %q after a failure, want nothing", got)
+	}
+	endPod("Succeeded")
+	eventually(t, waitTimeout, func() error {
+		_, err := time.Parse(time.RFC3339, k.bash(lastSuccess))
+		return err
+	})
+}
+
+func TestKubernetesGuideRenewal(t *testing.T) {
+	k := installOnKubernetes(t)
+	g := k.open("docs/kubernetes.md")
+	g.skipTo("key add ana")
+	g.skipTo("confman init")
+	renew := g.take("confman init").text
+	const certificate = `get secret confman -o jsonpath={.data.api\.crt}`
+	const rest = `get secret/confman pods/confman-0 -o jsonpath={..uid}{..confman\.json}{..eu\.jwks}`
+	for range 2 {
+		oldCertificate := k.kubectl(certificate)
+		oldRest := k.kubectl(rest)
+		k.bash(printedKubectl(k.bash(renew))[0])
+		if k.kubectl(certificate) == oldCertificate {
+			t.Error("the Secret has the old certificate")
+		}
+		if got := k.kubectl(rest); got != oldRest {
+			t.Errorf("the renewal has changed the pod or another file: got %s, want %s", got, oldRest)
+		}
+	}
 }

@@ -672,15 +672,12 @@ func TestKubernetesStatefulSet(t *testing.T) {
 	}
 	pod := statefulSet.Spec.Template.Spec.Containers[0]
 	inPod := strings.NewReplacer("$("+pod.Env[0].Name+")", statefulSet.Metadata.Name+"-$1", "/data", "$PWD/data$1")
-	args := inPod.Replace(strings.Join(append(image.Entry[1:], pod.Args...), " "))
+	args := strings.Join(append(image.Entry[1:], pod.Args...), " ")
+	args = inPod.Replace(strings.ReplaceAll(args, "$(DATA)", "/data$SUBDIR"))
 
 	g := openGuide(t, containerGuide)
-	var restoredArgs []string
-	if err := json.Unmarshal([]byte(found(text(t, g.page), `(?m)^args: (.*)$`)[0]), &restoredArgs); err != nil {
-		t.Fatal(err)
-	}
-	argsAfterRestore := inPod.Replace(strings.Join(append(image.Entry[1:], restoredArgs...), " "))
-	_, restore, _ := strings.Cut(inPod.Replace(g.snippet(" exec ")), " -- ")
+	chooseDir, restore, _ := strings.Cut(g.snippet(" exec "), "\n")
+	_, restore, _ = strings.Cut(restore, " -- ")
 
 	exe, err := os.Executable()
 	if err != nil {
@@ -706,6 +703,7 @@ ip link add pods type bridge
 ip link set pods up
 ip addr add 10.9.0.1/16 dev pods
 address=1
+SUBDIR=
 declare -A pid
 start() {
 	ip netns del "pod$1" 2>/dev/null || true
@@ -751,19 +749,18 @@ rm -r data0 data1
 for n in 0 1; do start $n; done
 CONFMAN_URL=https://%[4]s-2.%[5]s:5000 %[7]s
 mv last.backup confman.backup
-restore() {
-	%[8]s
-}
-restore 0
-args() { echo %[9]s; }
+%[8]s
+SUBDIR=${DATA#/data}
+DATA=$PWD/data0$SUBDIR
+%[9]s
 for n in 0 1 2; do stop $n; done
 for n in 0 1 2; do start $n; done
 for n in 0 1 2; do ready $n; done
 confman get web | cmp - got
 confman set web RESTORED=yes
-[ -s data2/%[4]s-2/raft.db ]
+[ -s "data2$SUBDIR/%[4]s-2/raft.db" ]
 `, exe, manualNode, setup, statefulSet.Metadata.Name, statefulSet.Spec.ServiceName, args,
-		g.snippet("-stale"), restore, argsAfterRestore))
+		g.snippet("-stale"), chooseDir, restore))
 }
 
 // TestInit generates the files for one server, adds two more servers and renews the certificate.

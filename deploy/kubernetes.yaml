@@ -35,6 +35,15 @@ spec:
   selector:
     matchLabels: {app: confman}
 ---
+# The data directory until the first restore, which overrides it with the ConfigMap confman-restored.
+# That one is not in this file, so that applying this file cannot undo a restore.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: confman-defaults
+data:
+  DATA: /data
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -71,7 +80,13 @@ spec:
       containers:
         - name: confman
           image: confman # replace with your build of deploy/Dockerfile
-          args: ["-node", "$(POD)"]
+          # If your pods run with another directory in args, such as /data/2, create this ConfigMap
+          # BEFORE you apply this file, or they return to the data from before that restore:
+          #   kubectl -n confman create configmap confman-restored --from-literal=DATA=/data/2
+          args: ["-node", "$(POD)", "-data", "$(DATA)"]
+          envFrom: # the last one wins
+            - configMapRef: {name: confman-defaults}
+            - configMapRef: {name: confman-restored, optional: true}
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
