@@ -37,6 +37,7 @@ type masker struct {
 	stdout, stderr *maskedStream // the same if both lead to one file, which keeps their order
 
 	credentials credentials
+	isJob       bool                      // see maskedStream.copy
 	index       atomic.Pointer[maskIndex] // only grows, because a log may still quote a former secret
 	tooShort    []string                  // the keys that add has named
 }
@@ -89,7 +90,7 @@ func inheritedAPIKeys(c credentials) []string {
 
 // textsToMask returns the forms in which an exception or a logger may print a secret.
 func textsToMask(secret string) (texts []string) {
-	for _, part := range append(urlPasswords(secret), secret) {
+	for _, part := range slices.Concat(urlPasswords(secret), urlTokens(secret), []string{secret}) {
 		for _, line := range secretLines(part) {
 			texts = append(texts, escapedForms(line)...)
 		}
@@ -192,6 +193,35 @@ func urlPasswords(text string) (passwords []string) {
 	return uniqueStrings(passwords)
 }
 
+var (
+	httpScheme  = regexp.MustCompile(`(?i)https?://`)
+	urlSections = regexp.MustCompile(`^(?:([^\s/?#":]*)[^\s/?#"]*@)?[^\s/?#"]*([^\s?#"]*)([^\s#"]*)`) // user, path and query
+	// urlSeparator matches the name of a parameter, and what may end a value or an embedded URL.
+	urlSeparator   = regexp.MustCompile(`[?&;][^?&;=]*=|[?&;,'>]`)
+	lowercaseWords = regexp.MustCompile(`^[a-z._-]*$`)
+)
+
+// urlTokens returns the parts of each HTTP URL in a text that may be tokens, as written and decoded.
+// Clients print them without the host. Masking the whole path instead would hide ordinary text such as
+// /api/v1/organizations, and miss a path that a client has changed.
+func urlTokens(text string) (tokens []string) {
+	const minLength = 20
+	for _, afterScheme := range httpScheme.Split(text, -1)[1:] {
+		sections := urlSections.FindStringSubmatch(afterScheme) // matches any text
+		user, path, query := sections[1], sections[2], sections[3]
+		parts := append(urlSeparator.Split(query, -1), user) // a value in base64 may have a slash
+		for segment := range strings.SplitSeq(path, "/") {
+			parts = append(parts, urlSeparator.Split(segment, -1)...)
+		}
+		for _, part := range parts {
+			if len(part) >= minLength && !lowercaseWords.MatchString(part) {
+				tokens = append(tokens, part, percentDecode(part))
+			}
+		}
+	}
+	return uniqueStrings(tokens)
+}
+
 // jsonPasswords returns the fields of a JSON object or array that may be passwords. An item has the name
 // of its array.
 func jsonPasswords(text string) (passwords []string) {
@@ -201,7 +231,7 @@ func jsonPasswords(text string) (passwords []string) {
 	}
 	var visit func(name string, n docNode)
 	visit = func(name string, n docNode) {
-		if !n.isContainer() && mayBePassword(name, n.text) {
+		if !n.isContainer() && (mayBePassword(name, n.text) || urlTokens(n.text) != nil) {
 			passwords = append(passwords, n.text)
 		}
 		for _, child := range n.children {
@@ -324,8 +354,8 @@ func (f *maskFilter) appendMasked(out []byte, x *maskIndex, chunk []byte, isLast
 // The pipes last as long as the supervisor, and all its children share them.
 
 // newMasker returns a masker that has no texts yet. Call finish after the last child has exited.
-func newMasker(c credentials) (m *masker, err error) {
-	m = &masker{credentials: c}
+func newMasker(c credentials, isJob bool) (m *masker, err error) {
+	m = &masker{credentials: c, isJob: isJob}
 	m.index.Store(new(maskIndex))
 	if m.stderr, err = m.startStream(os.Stderr); err != nil {
 		return nil, err
@@ -375,10 +405,7 @@ func (m *masker) startStream(to *os.File) (*maskedStream, error) {
 	go func() {
 		defer close(s.done)
 		defer from.Close() // the next write of a child then fails, as with "| head"
-		if err := s.copy(); err != nil && !isBrokenPipe(err) {
-			s.hasFailed.Store(true)
-			warnf("cannot write the command's output: %v", err)
-		}
+		s.copy(m.isJob)
 	}()
 	if isPipeOrSocket(to) {
 		go func() { // a child such as "tail -f" notices this without writing
@@ -390,8 +417,10 @@ func (m *masker) startStream(to *os.File) (*maskedStream, error) {
 	return s, nil
 }
 
-// copy returns when the pipe has no writer left, when it has been closed, or when a write fails.
-func (s *maskedStream) copy() error {
+// copy returns when the pipe has no writer left, when it has been closed, or when the reader has exited.
+// Any other failed write ends a job's output too. A service loses only that write, because it must log
+// again once the disk has room.
+func (s *maskedStream) copy(isJob bool) {
 	var filter maskFilter
 	var out []byte
 	buffer := make([]byte, 64<<10)
@@ -407,11 +436,16 @@ func (s *maskedStream) copy() error {
 
 		out = filter.appendMasked(out[:0], s.index.Load(), chunk, readErr != nil)
 		s.hasMasked.Store(filter.hasMasked)
-		if err := writeBlocking(s.to, out); err != nil {
-			return err
+		writeErr := writeBlocking(s.to, out)
+		if isBrokenPipe(writeErr) {
+			return
 		}
-		if readErr != nil {
-			return nil
+		if writeErr != nil && !s.hasFailed.Load() {
+			s.hasFailed.Store(true)
+			warnf("cannot write the command's output: %v", writeErr)
+		}
+		if readErr != nil || (writeErr != nil && isJob) {
+			return
 		}
 	}
 }
@@ -505,10 +539,15 @@ func (m *masker) finish(result error, signals signalInbox, timeout <-chan time.T
 		warnf("a background process still uses the command's output; its next write is lost and may kill it, so redirect it to a file")
 	}
 
-	isLost := !isComplete || m.stdout.hasFailed.Load() || m.stderr.hasFailed.Load()
+	hasFailed := m.stdout.hasFailed.Load() || m.stderr.hasFailed.Load()
 	looksHarmless := result == nil || result == signalError(syscall.SIGPIPE)
-	if isLost && looksHarmless {
+	switch {
+	case !looksHarmless:
+		return result
+	case !isComplete, hasFailed && m.isJob:
 		return exitStatus(1)
+	case hasFailed: // the warning may be weeks old, or have gone to the same full disk
+		return errors.New("some of the command's output was lost after a write error")
 	}
 	return result
 }

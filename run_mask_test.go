@@ -5,10 +5,12 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"math/rand/v2"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -140,6 +142,7 @@ func TestTextsToMask(t *testing.T) {
 	t.Parallel()
 	const pem = "-----BEGIN PRIVATE KEY-----\r\nMIIEvQIBADAN\r\n  Bgkqhki+/w==\r\n-----END PRIVATE KEY-----\r\n"
 	const odd = `a b"é😀/<(\`
+	const token = "q8ZtW3nV5xLk2PbR7cYd"
 	for _, test := range []struct{ secret, input, want string }{ // in want, * is maskText
 		{"hunter", "hunterhunter hunte", "** hunte"},
 		{"hunte", "hunte", "hunte"},
@@ -166,6 +169,21 @@ func TestTextsToMask(t *testing.T) {
 		{"jdbc:postgresql://db/shop?user=shopper&password=hunter22&ssl=true", "shopper hunter22", "shopper *"},
 		{"postgres://shop:short@db/shop", "short postgres://shop:short@db/shop", "short *"},
 
+		{"https://hooks.test/services/T01/B02/" + token + "/", "url: /services/T01/B02/" + token + "?a", "url: /services/T01/B02/*?a"},
+		{"HTTP://hooks.test:8080/" + token + "#top", token, "*"},
+		{"https://hooks.test/" + token[:19], token[:19], token[:19]},
+		{"https://hooks.test/bot12345:" + token + "/send", "/bot12345%3A" + token, "/*"},
+		{"https://api.test?v=1&key=" + token, "/?key=" + token + "&v=1", "/?key=*&v=1"},
+		{"https://api.test/?X-Amz-Security-Token=q8ZtW3nV5x/Lk2PbR7cY%2B", "X-Amz-Security-Token=q8ZtW3nV5x/Lk2PbR7cY+", "X-Amz-Security-Token=*"},
+		{"https://api.test/?next=https://app.test/&key=" + token, token, "*"},
+		{"https://" + token + "@sentry.test/42", "sentry_key=" + token, "sentry_key=*"},
+		{"https://a.test/?key=" + token + ",https://A" + token + ":x@b.test", token + " A" + token, "* *"},
+		{"url: 'https://hooks.test/" + token + "'", token, "*"},
+		{`{"hook":"https:\/\/hooks.test\/?v=1\u0026k=0000000000-0000000000"}`, "0000000000-0000000000", "*"},
+		{"https://api.test/api/v1/organizations/billing-and_usage.json", "/api/v1/organizations/billing-and_usage.json", "/api/v1/organizations/billing-and_usage.json"},
+		{"https://internal-1234567890.elb.test/", "internal-1234567890.elb.test", "internal-1234567890.elb.test"},
+		{"postgres://db/Orders_Production_2024", "Orders_Production_2024", "Orders_Production_2024"},
+
 		{`{"host":"localhost","user":"shopper","password":"a\"b\u00e9cd"}`, `localhost shopper a"bécd`, "localhost shopper *"},
 		{`{"db":{"apiKeys":["first1","second"],"port":123456,"pin":654321}}`, "first1 second 123456 654321", "* * 123456 *"},
 		{`{"private_key":"-----BEGIN KEY-----\nMIIEvQIBADAN\n"}`, "-----BEGIN KEY----- MIIEvQIBADAN", "-----BEGIN KEY----- *"},
@@ -175,6 +193,42 @@ func TestTextsToMask(t *testing.T) {
 		got := maskWith(new(maskIndex).with(textsToMask(test.secret)), test.input)
 		if want := strings.ReplaceAll(test.want, "*", maskText); got != want {
 			t.Errorf("secret %q, input %q: got %q, want %q", test.secret, test.input, got, want)
+		}
+	}
+}
+
+// TestMaskURLTokens puts tokens into random URLs, and prints each section of those alone.
+func TestMaskURLTokens(t *testing.T) {
+	t.Parallel()
+	rng := seededRand(t)
+	for range rounds(300, 30_000) {
+		var hide []string // pairs of a token and maskText
+		part := func() string {
+			if rng.IntN(2) == 0 {
+				return []string{"v1", "T01", "organizations", "organization-settings"}[rng.IntN(4)]
+			}
+			token := fmt.Sprintf("%016X%s%016x", rng.Uint64(), []string{"", "-", "_", "."}[rng.IntN(4)], rng.Uint64())
+			token = token[:20+rng.IntN(13)]
+			hide = append(hide, token, maskText)
+			return token
+		}
+		u := url.URL{Scheme: "https", Host: "hooks.test"}
+		if rng.IntN(3) == 0 {
+			u.User = url.User(part())
+		}
+		query := url.Values{}
+		for i := range rng.IntN(4) {
+			u.Path += "/" + part()
+			if rng.IntN(2) == 0 {
+				query.Set(fmt.Sprint("p", i), part())
+			}
+		}
+		u.RawQuery = query.Encode()
+
+		input := strings.Join([]string{u.User.Username(), u.Host, u.Path, u.RawQuery, u.RequestURI()}, " ")
+		got := maskWith(new(maskIndex).with(textsToMask(u.String())), input)
+		if want := strings.NewReplacer(hide...).Replace(input); got != want {
+			t.Fatalf("secret %s: got %q, want %q", &u, got, want)
 		}
 	}
 }
@@ -437,6 +491,69 @@ func TestMaskService(t *testing.T) {
 	}
 }
 
+// TestMaskFullDisk keeps a service's log file at the size limit of the process, and then truncates it.
+func TestMaskFullDisk(t *testing.T) {
+	t.Parallel()
+	const ns = "mask-full-disk"
+	s := newMaskShell(t, sharedNode(t), ns, map[string]string{"PASSWORD": "first-password"})
+	// The child writes more than its pipe holds, so run has seen several writes fail before the note.
+	// It ignores the signal that the limit causes, because a full disk causes none.
+	const script = `trap '' XFSZ; trap 'exit 0' TERM; dd if=/dev/zero bs=100000 count=3 2>/dev/null; ` +
+		`echo $PASSWORD >>notes; while :; do echo "log: $PASSWORD"; sleep 0.1; done`
+	svc := s.prepareService("-mask", "-splay", "0s", ns, "--", "sh", "-c", script)
+	svc.cmd.Args = append([]string{"sh", "-c", `ulimit -f 10000; exec "$0" "$@"`}, svc.cmd.Args...)
+	svc.cmd.Path = "/bin/sh"
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	resize := func(size int64) {
+		if err := log.Truncate(size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	resize(20 << 20)
+	svc.cmd.Stdout = log
+	svc.start()
+	svc.waitForNote("first-password")
+	s.okWithStderr("", "second-password", "set", ns, "-secret", "PASSWORD")
+	svc.waitForNote("second-password")
+
+	resize(0)
+	eventually(t, waitTimeout, func() error {
+		if !strings.Contains(text(t, log.Name()), "log: "+maskText+"\n") {
+			return errors.New("the service does not log again")
+		}
+		return nil
+	})
+	svc.stop(1)
+	if got := svc.errorOutput(); strings.Count(got, "cannot write") != 1 {
+		t.Errorf("got %q, want one warning", got)
+	}
+}
+
+// TestMaskServiceWithoutReader checks that a service still gets SIGPIPE once its reader has exited.
+func TestMaskServiceWithoutReader(t *testing.T) {
+	t.Parallel()
+	const ns = "mask-no-reader"
+	s := newMaskShell(t, sharedNode(t), ns, map[string]string{"PASSWORD": "hunter22"})
+	stdout, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	svc := s.prepareService("-mask", ns, "--", "sh", "-c", "while :; do echo output; done")
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	svc.cmd.Stdout = w
+	svc.start()
+	stdout.SetReadDeadline(time.Now().Add(waitTimeout))
+	expectOutput(t, stdout, "output\n")
+	stdout.Close()
+	svc.waitForExit(128 + int(syscall.SIGPIPE))
+}
+
 // TestMaskPipes checks what a reader of the output sees, and when.
 func TestMaskPipes(t *testing.T) {
 	t.Parallel()
@@ -479,6 +596,20 @@ func TestMaskPipes(t *testing.T) {
 			svc.waitForStderr("cannot write")
 		})
 	}
+	t.Run("unwritable standard error", func(t *testing.T) {
+		t.Parallel()
+		readOnly, err := os.Open(os.DevNull)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer readOnly.Close()
+		cmd := j.command("run", "-once", "-mask", j.ns, "--", "sh", "-c", "echo output; echo error >&2")
+		cmd.Stderr = readOnly
+		out, err := cmd.Output()
+		if cmd.ProcessState.ExitCode() != 1 || string(out) != "output\n" {
+			t.Errorf("got %q (%v), want the output and status 1", out, err)
+		}
+	})
 	t.Run("nonblocking", func(t *testing.T) {
 		t.Parallel()
 		var ends [2]int
