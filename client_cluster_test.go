@@ -276,22 +276,24 @@ type rebuiltSite struct {
 	subnet       string // of the nodes
 	revision     uint64
 	isFirewalled bool // only the load balancer responds
+	isSingle     bool // the cluster lists only its first node
 }
 
 func (s *rebuiltSite) RoundTrip(r *http.Request) (*http.Response, error) {
 	reachesNode := strings.HasPrefix(r.URL.Host, s.subnet) && !s.isFirewalled
 	if r.URL.Host != "staging" && !reachesNode {
-		sleepContext(r.Context(), dialTimeout)
-		return nil, os.ErrDeadlineExceeded
+		return timeOutDial(r)
 	}
 	w := httptest.NewRecorder()
 	w.Header().Set("Confman-Node", "node1")
 	w.Header().Set("Confman-Revision", fmt.Sprint(s.revision))
 	w.Header().Set("Confman-Staleness-Ms", "0")
 	w.Header().Set("ETag", fmt.Sprintf(`"%d"`, s.revision))
+	const row = `{"address":"%s%d","apiPort":1,"voter":true,"problems":[]}`
 	switch {
+	case r.URL.Path == clusterPath && s.isSingle:
+		fmt.Fprintf(w, `{"nodes":[`+row+"]}", s.subnet, 1)
 	case r.URL.Path == clusterPath:
-		const row = `{"address":"%s%d","apiPort":1,"voter":true,"problems":[]}`
 		fmt.Fprintf(w, `{"nodes":[`+row+","+row+","+row+"]}", s.subnet, 1, s.subnet, 2, s.subnet, 3)
 	case strings.Contains(r.URL.Path, "@"):
 		fmt.Fprint(w, `{"items":[{"key":"A","value":"good"}]}`)
@@ -301,6 +303,26 @@ func (s *rebuiltSite) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp := w.Result()
 	resp.Request = r
 	return resp, nil
+}
+
+func timeOutDial(r *http.Request) (*http.Response, error) {
+	sleepContext(r.Context(), dialTimeout)
+	return nil, os.ErrDeadlineExceeded
+}
+
+// useNewHost gives the test an empty cache, and some addresses in a login or in CONFMAN_URL.
+func useNewHost(t *testing.T, hasLogin bool, addresses ...string) {
+	t.Helper()
+	useOwnHome(t)
+	t.Setenv("CONFMAN_URL", strings.Join(addresses, ","))
+	if !hasLogin {
+		return
+	}
+	t.Setenv("CONFMAN_URL", "")
+	t.Setenv("CONFMAN_KEY", "")
+	if err := updateLogins(func([]savedLogin) []savedLogin { return []savedLogin{{URLs: addresses, Key: "k"}} }); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // TestRebuiltCluster replaces every machine behind one address, so that a host finds fewer changes. Only
@@ -316,17 +338,9 @@ func TestRebuiltCluster(t *testing.T) {
 		{isFirewalled: true},
 		{isFirewalled: true, hasLogin: true},
 	} {
-		useOwnHome(t)
-		t.Setenv("CONFMAN_URL", address)
-		if tt.hasLogin {
-			t.Setenv("CONFMAN_URL", "")
-			t.Setenv("CONFMAN_KEY", "")
-			if err := updateLogins(func([]savedLogin) []savedLogin { return []savedLogin{{URLs: []string{address}, Key: "k"}} }); err != nil {
-				t.Fatal(err)
-			}
-		}
+		useNewHost(t, tt.hasLogin, address)
 		synctest.Test(t, func(t *testing.T) {
-			site := &rebuiltSite{"10.0.1.", 100, tt.isFirewalled}
+			site := &rebuiltSite{subnet: "10.0.1.", revision: 100, isFirewalled: tt.isFirewalled}
 			if tt.wasRestored {
 				site.revision += restoreGap
 			}
@@ -347,7 +361,7 @@ func TestRebuiltCluster(t *testing.T) {
 			if c, _ := start(); !slices.Contains(c.urls, oldNode) {
 				t.Fatalf("%+v: got the addresses %q, want those of the nodes too", tt, c.urls)
 			}
-			*site = rebuiltSite{"10.0.2.", 5, tt.isFirewalled}
+			*site = rebuiltSite{subnet: "10.0.2.", revision: 5, isFirewalled: tt.isFirewalled}
 			c, stored := start()
 			if tt.wasRestored {
 				if c, _ = start(); !slices.Contains(c.urls, oldNode) {
@@ -369,6 +383,79 @@ func TestRebuiltCluster(t *testing.T) {
 				t.Errorf("%+v: the third start got %d warnings", tt, warnings)
 			}
 		})
+	}
+}
+
+// TestClusterWithFewerChanges starts one job while only a cluster with fewer changes responds, and checks
+// what later jobs get, and a service that has started at that time.
+func TestClusterWithFewerChanges(t *testing.T) {
+	const balancer, first, second, third = "https://staging", "https://10.0.1.1:1", "https://10.0.1.2:1", "https://10.0.1.3:1"
+	original := &rebuiltSite{subnet: "10.0.1.", revision: 100}
+	snapshot := &rebuiltSite{subnet: "10.0.1.", revision: 5, isSingle: true}
+	rebuilt := &rebuiltSite{subnet: "10.0.2.", revision: 5}
+	rebuiltSingle := &rebuiltSite{subnet: "10.0.2.", revision: 5, isSingle: true}
+	type network map[string]*rebuiltSite // the addresses that respond
+	healthy := network{balancer: original, first: original, second: original, third: original}
+	oldNodes := network{second: original, third: original}
+
+	for name, tt := range map[string]struct {
+		given         []string
+		during, later network
+		want          *rebuiltSite
+	}{
+		"old snapshot":                   {[]string{first}, network{first: snapshot}, oldNodes, original},
+		"old snapshot behind a balancer": {[]string{balancer}, network{balancer: snapshot}, oldNodes, original},
+		"old snapshot that stays up":     {[]string{first, second}, network{first: snapshot}, network{first: snapshot, second: original}, original},
+		"decommissioned":                 {[]string{balancer}, network{balancer: rebuilt}, oldNodes, rebuilt},
+		"decommissioned for one server":  {[]string{balancer}, network{balancer: rebuiltSingle}, oldNodes, rebuiltSingle},
+	} {
+		for _, hasLogin := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, login %t", name, hasLogin), func(t *testing.T) {
+				useNewHost(t, hasLogin, tt.given...)
+				synctest.Test(t, func(t *testing.T) {
+					responding := healthy
+					transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+						if site := responding["https://"+r.URL.Host]; site != nil {
+							return site.RoundTrip(r)
+						}
+						return timeOutDial(r)
+					})
+					refs := references{{ns: "web"}}
+					start := func(want *rebuiltSite) *apiClient {
+						t.Helper()
+						c := clientFor(t, os.Getenv("CONFMAN_URL"))
+						c.http = &http.Client{Transport: transport}
+						c.identity.cas = []string{}
+						c.cluster = &clusterTracker{warn: func(string, ...any) {}}
+						ls, err := c.initialLayers(t.Context(), refs, false)
+						if err != nil {
+							t.Fatal(err)
+						}
+						if got := ls[0].revision(); got != want.revision {
+							t.Fatalf("a job got revision %d from %q, want %d", got, c.urls, want.revision)
+						}
+						return c
+					}
+					start(original)
+					responding = tt.during
+					shorter := tt.during[tt.given[0]]
+					service := start(shorter)
+					began := time.Now()
+					start(shorter)
+					if took := time.Since(began); took > 0 && len(tt.given) == 1 {
+						t.Errorf("the second job waited %v for the old nodes", took)
+					}
+
+					responding = tt.later
+					start(tt.want)
+					start(tt.want)
+					ls, err := service.layersOf(t.Context(), refs, linearizable)
+					if isBack := err == nil && ls[0].revision() == original.revision; isBack != (tt.want == original) {
+						t.Errorf("the service got %v (%v), want revision %d", ls, err, tt.want.revision)
+					}
+				})
+			})
+		}
 	}
 }
 
