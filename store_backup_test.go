@@ -300,7 +300,10 @@ func TestRestoreKeepsData(t *testing.T) {
 	for _, bad := range []string{truncated, mislabelled} {
 		run(1, bad, "-restore", bad)
 		putBack()
-		must(os.Remove(filepath.Join(n.data, "state.db")))
+		// Without these files, only the marker tells the others from the leftovers of a restore.
+		for _, name := range []string{"state.db", "state.mark", "usage"} {
+			must(os.RemoveAll(filepath.Join(n.data, name)))
+		}
 		wantKept(bad, "not empty")
 		wantKept(good, "not empty")
 		must(os.RemoveAll(n.data))
