@@ -51,8 +51,9 @@ func (c *apiClient) dial(ctx context.Context, dialer *hostDialer, network, addre
 		if c.overriddenLogin != "" {
 			return nil, fmt.Errorf(`the local server is not running, and %s; to use the local server, start it with "%s"`, c.describeOverride(), start)
 		}
-		if filepath.Dir(c.localDataDir) == serviceDataDir {
-			start = "systemctl start confman"
+		if filepath.Dir(c.localDataDir) == serviceDataDir { // an application's host has turned it off on purpose
+			return nil, fmt.Errorf(`the server for %s is not running; to use another server, run "confman login LINK"; `+
+				`to use this one, run "systemctl start confman"`, c.localDataDir)
 		}
 		return nil, fmt.Errorf(`the server for %s is not running; start it with "%s"`, c.localDataDir, start)
 	}

@@ -204,6 +204,7 @@ func TestManualInstall(t *testing.T) {
 	g.step("apt install", me, c.nodes[1].admin(), c.nodes[2].admin(), appHost.admin())
 	g.take("dnf install")
 	appHost.admin().run(g.snippet("disable"))
+	mustContain(t, appHost.admin().mustFail("sudo confman status"), "confman login")
 
 	c.setUpServer(g)
 	me.run("confman key add ana -role admin")
