@@ -200,12 +200,12 @@ func TestManualDocker(t *testing.T) {
 }
 
 // kubectlScript imitates the two kubectl commands that need a container. Like the real one, cp creates
-// its file with mode 0666, less the umask.
+// its file with mode 0666, less the umask, and exec fails unless it reads a backup.
 const kubectlScript = `set -euo pipefail
 umask 022
 kubectl() {
 	case " $* " in
-	*" exec "*) grep -oP ' -data \K\S+' <<<"$*" >restored ;;
+	*" exec "*) grep -qx backup && grep -oP ' -data \K\S+' <<<"$*" >restored ;;
 	*" cp "*) echo backup >"${!#}" ;;
 	*) command kubectl "$@" ;;
 	esac
@@ -387,9 +387,8 @@ func (k *kubeInstall) wantDataDirKept(want string) {
 // restore runs the guide's commands unchanged, and returns the directory into which they have restored.
 func (k *kubeInstall) restore() string {
 	k.t.Helper()
-	g := k.open(containerGuide)
-	k.writeText("confman.backup", "")
-	k.bash(g.snippet(" exec ") + g.snippet("--replicas=0"))
+	k.writeText("confman.backup", "backup\n")
+	k.bash(k.open(containerGuide).snippet(" exec "))
 	return strings.TrimSpace(text(k.t, filepath.Join(k.dir, "restored")))
 }
 
@@ -407,6 +406,29 @@ func TestKubernetesGuideRestore(t *testing.T) {
 		k.wantDataDirKept(dir)
 		time.Sleep(time.Second) // the name of the directory has the time
 	}
+}
+
+// TestKubernetesGuideFailedRestore checks that a restore which cannot work leaves the pods alone, also in
+// a shell that continues after an error.
+func TestKubernetesGuideFailedRestore(t *testing.T) {
+	k := installOnKubernetes(t)
+	restore := "set +euo pipefail\n" + k.open(containerGuide).snippet(" exec ") + "[ $? != 0 ]"
+	const state = "get statefulsets,configmaps -o jsonpath={..metadata.name}{..metadata.generation}"
+	wantNoChange := func(when string) {
+		t.Helper()
+		before := k.kubectl(state)
+		k.bash(restore)
+		if got := k.kubectl(state); got != before {
+			t.Errorf("%s: got the objects and generations %s, want %s", when, got, before)
+		}
+	}
+	k.kubectl("wait --for=create configmap/kube-root-ca.crt --timeout=5m")
+	wantNoChange("without a backup")
+	k.writeText("confman.backup", "back")
+	wantNoChange("with a truncated backup")
+	k.writeText("confman.backup", "backup\n")
+	k.kubectl(`patch statefulset confman --type=json -p [{"op":"remove","path":"/spec/template/spec/containers/0/envFrom"}]`)
+	wantNoChange("with a manifest that ignores the ConfigMap")
 }
 
 // TestKubernetesGuideUpgrade starts from a manifest whose args name the restored directory.
@@ -429,15 +451,16 @@ func TestKubernetesGuideFetch(t *testing.T) {
 		t.Fatal(err)
 	}
 	fetch := k.open(containerGuide).snippet("run fetch")
-	fetch = strings.Replace(fetch, "delete pod fetch", "get pod fetch -o json >pod.json; kubectl -n "+k.ns+" delete pod fetch", 1)
+	fetch = strings.Replace(fetch, "delete pod fetch", "get pod fetch -o yaml >pod.yaml; kubectl -n "+k.ns+" delete pod fetch", 1)
 	for range 2 {
 		k.bash(fetch)
 		if info, err := os.Stat(file); err != nil || info.Size() == 0 || info.Mode() != 0o600 {
 			t.Errorf("got the file %v (%v), want a backup with mode 0600", info, err)
 		}
 	}
-	same(t, "user", found(text(t, "deploy/backup.yaml"), `runAsUser: (\d+)`),
-		found(text(t, filepath.Join(k.dir, "pod.json")), `"runAsUser": (\d+)`))
+	const userAndClaim = `(?:runAsUser|claimName): ([\w-]+)`
+	same(t, "user and claim", found(text(t, "deploy/backup.yaml"), userAndClaim),
+		found(text(t, filepath.Join(k.dir, "pod.yaml")), userAndClaim))
 }
 
 // TestKubernetesGuideAlert checks that the guide's command shows only a successful backup.
@@ -460,12 +483,12 @@ func TestKubernetesGuideAlert(t *testing.T) {
 
 	endPod("Failed")
 	k.kubectl("wait --for=jsonpath={.status.failed}=1 job/first-backup --timeout=5m")
-	if got := k.bash(lastSuccess); got != "" {
+	if got := k.bash(lastSuccess); got != "\n" {
 		t.Errorf("got %q after a failure, want nothing", got)
 	}
 	endPod("Succeeded")
 	eventually(t, waitTimeout, func() error {
-		_, err := time.Parse(time.RFC3339, k.bash(lastSuccess))
+		_, err := time.Parse(time.RFC3339+"\n", k.bash(lastSuccess))
 		return err
 	})
 }
@@ -477,7 +500,7 @@ func TestKubernetesGuideRenewal(t *testing.T) {
 	g.skipTo("confman init")
 	renew := g.take("confman init").text
 	const certificate = `get secret confman -o jsonpath={.data.api\.crt}`
-	const rest = `get secret/confman pods/confman-0 -o jsonpath={..uid}{..confman\.json}{..eu\.jwks}`
+	const rest = `get secret/confman pods/confman-0 -o jsonpath={..uid}{..api\.key}{..confman\.json}{..eu\.jwks}`
 	for range 2 {
 		oldCertificate := k.kubectl(certificate)
 		oldRest := k.kubectl(rest)
@@ -488,5 +511,8 @@ func TestKubernetesGuideRenewal(t *testing.T) {
 		if got := k.kubectl(rest); got != oldRest {
 			t.Errorf("the renewal has changed the pod or another file: got %s, want %s", got, oldRest)
 		}
+	}
+	if got := k.bash("rm authority.key; { " + renew + "} || true"); printedKubectl(got) != nil {
+		t.Errorf("without authority.key, got the commands of a renewal:\n%s", got)
 	}
 }

@@ -678,6 +678,7 @@ func TestKubernetesStatefulSet(t *testing.T) {
 	g := openGuide(t, containerGuide)
 	chooseDir, restore, _ := strings.Cut(g.snippet(" exec "), "\n")
 	_, restore, _ = strings.Cut(restore, " -- ")
+	restore, _, _ = strings.Cut(restore, " &&")
 
 	exe, err := os.Executable()
 	if err != nil {

@@ -41,6 +41,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: confman-defaults
+  labels: {app: confman}
 data:
   DATA: /data
 ---
