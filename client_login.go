@@ -496,7 +496,7 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	nodes = c.dropReplacedNodes(login.URLs, nodes)
+	c.dropReplacedNodes(login.URLs, nodes)
 	updateLogins(func(logins []savedLogin) []savedLogin {
 		if i := slices.IndexFunc(logins, login.sameServer); i >= 0 {
 			logins[i].Nodes, logins[i].NodesFetched = nodes, time.Now()
@@ -506,31 +506,20 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 }
 
 // dropReplacedNodes limits the client of a rebuilt cluster to the given and the newly discovered nodes.
-// Otherwise each linearizable read would first wait for the machines that are gone. It returns the nodes
-// that the host must remember.
-func (c *apiClient) dropReplacedNodes(given, discovered []string) []string {
+// Otherwise each linearizable read would first wait for the machines that are gone.
+func (c *apiClient) dropReplacedNodes(given, discovered []string) {
 	if !c.cluster.state().isRebuilt() {
-		return discovered
+		return
 	}
-	hasNewNode := !containsAll(c.urls, discovered)
 	current := slices.Concat(given, discovered)
 	gone := withoutStrings(c.urls, current)
 	c.urls = uniqueStrings(withoutStrings(c.urls, gone), current) // the node that has responded stays first
 
-	// The old cluster may return at a given address that has not responded. Do not wait for the new nodes
-	// too: a firewall may hide them.
-	if !slices.Equal(given, c.urls[:1]) {
-		return discovered
+	// If the only given address has responded, no address is left at which the old cluster could return.
+	// Do not wait for the new nodes to confirm that: a firewall may hide them.
+	if slices.Equal(given, c.urls[:1]) {
+		c.cluster.endFallback()
 	}
-	c.cluster.endFallback()
-	if hasNewNode {
-		return discovered
-	}
-
-	// This may be no rebuild, but one of the old machines that has started from a snapshot. Keep the
-	// others as a last resort, for which no read waits now that the fallback has ended.
-	c.urls = append(c.urls, gone...)
-	return slices.Concat(discovered, gone)
 }
 
 // discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it

@@ -195,10 +195,10 @@ func urlPasswords(text string) (passwords []string) {
 
 var (
 	httpScheme  = regexp.MustCompile(`(?i)https?://`)
-	urlSections = regexp.MustCompile(`^(?:([^\s/?#":]*)[^\s/?#"]*@)?[^\s/?#"]*([^\s?#"]*)([^\s#"]*)`) // user, path and query
+	urlSections = regexp.MustCompile(`^(?:([^\s/?#":]*)[^\s/?#"]*@)?[^\s/?#"&]*([^\s?#"]*)([^\s#"]*)`) // user, path and query
 	// urlSeparator matches the name of a parameter, and what may end a value or an embedded URL.
-	urlSeparator   = regexp.MustCompile(`[?&;][^?&;=]*=|[?&;,'>]`)
-	lowercaseWords = regexp.MustCompile(`^[a-z._-]*$`)
+	urlSeparator   = regexp.MustCompile(`[?&;][^?&;=]*=|[?&;,'<>\]}]`)
+	lowercaseWords = regexp.MustCompile(`^[a-z._@/-]*$`)
 )
 
 // urlTokens returns the parts of each HTTP URL in a text that may be tokens, as written and decoded.
@@ -209,14 +209,19 @@ func urlTokens(text string) (tokens []string) {
 	for _, afterScheme := range httpScheme.Split(text, -1)[1:] {
 		sections := urlSections.FindStringSubmatch(afterScheme) // matches any text
 		user, path, query := sections[1], sections[2], sections[3]
+		query = strings.TrimRight(query, "=")                // or a bare token's padding would make it a parameter's name
 		parts := append(urlSeparator.Split(query, -1), user) // a value in base64 may have a slash
 		for segment := range strings.SplitSeq(path, "/") {
 			parts = append(parts, urlSeparator.Split(segment, -1)...)
 		}
 		for _, part := range parts {
-			if len(part) >= minLength && !lowercaseWords.MatchString(part) {
-				tokens = append(tokens, part, percentDecode(part))
+			decoded := percentDecode(part)
+			if len(part) < minLength || lowercaseWords.MatchString(decoded) {
+				continue
 			}
+			asFormValue := percentDecode(strings.ReplaceAll(part, "+", " "))
+			normalized := percentEscape.ReplaceAllStringFunc(part, strings.ToUpper) // Python's requests
+			tokens = append(tokens, part, decoded, asFormValue, normalized)
 		}
 	}
 	return uniqueStrings(tokens)
