@@ -399,15 +399,17 @@ func TestClusterWithFewerChanges(t *testing.T) {
 	oldNodes := network{second: original, third: original}
 
 	for name, tt := range map[string]struct {
-		given         []string
-		during, later network
-		want          *rebuiltSite
+		given  []string
+		during []*rebuiltSite // the only site that responds, at the first given address, in turn
+		later  network
+		want   *rebuiltSite
 	}{
-		"old snapshot":                   {[]string{first}, network{first: snapshot}, oldNodes, original},
-		"old snapshot behind a balancer": {[]string{balancer}, network{balancer: snapshot}, oldNodes, original},
-		"old snapshot that stays up":     {[]string{first, second}, network{first: snapshot}, network{first: snapshot, second: original}, original},
-		"decommissioned":                 {[]string{balancer}, network{balancer: rebuilt}, oldNodes, rebuilt},
-		"decommissioned for one server":  {[]string{balancer}, network{balancer: rebuiltSingle}, oldNodes, rebuiltSingle},
+		"old snapshot":                   {[]string{first}, []*rebuiltSite{snapshot}, oldNodes, original},
+		"old snapshot behind a balancer": {[]string{balancer}, []*rebuiltSite{snapshot}, oldNodes, original},
+		"old snapshot that stays up":     {[]string{first, second}, []*rebuiltSite{snapshot}, network{first: snapshot, second: original}, original},
+		"decommissioned":                 {[]string{balancer}, []*rebuiltSite{rebuilt}, oldNodes, rebuilt},
+		"decommissioned for one server":  {[]string{balancer}, []*rebuiltSite{rebuiltSingle}, oldNodes, rebuiltSingle},
+		"rebuilt in place, then grown":   {[]string{balancer}, []*rebuiltSite{snapshot, rebuilt}, oldNodes, rebuilt},
 	} {
 		for _, hasLogin := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, login %t", name, hasLogin), func(t *testing.T) {
@@ -437,13 +439,15 @@ func TestClusterWithFewerChanges(t *testing.T) {
 						return c
 					}
 					start(original)
-					responding = tt.during
-					shorter := tt.during[tt.given[0]]
-					service := start(shorter)
-					began := time.Now()
-					start(shorter)
-					if took := time.Since(began); took > 0 && len(tt.given) == 1 {
-						t.Errorf("the second job waited %v for the old nodes", took)
+					var service *apiClient
+					for _, shorter := range tt.during {
+						responding = network{tt.given[0]: shorter}
+						service = start(shorter)
+						began := time.Now()
+						start(shorter)
+						if took := time.Since(began); took > 0 && len(tt.given) == 1 {
+							t.Errorf("the second job waited %v for the old nodes", took)
+						}
 					}
 
 					responding = tt.later

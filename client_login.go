@@ -496,13 +496,35 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	c.dropReplacedNodes(login.URLs, nodes)
+	nodes, fetched := c.replaceNodes(login.URLs, nodes, login.NodesFetched)
 	updateLogins(func(logins []savedLogin) []savedLogin {
 		if i := slices.IndexFunc(logins, login.sameServer); i >= 0 {
-			logins[i].Nodes, logins[i].NodesFetched = nodes, time.Now()
+			logins[i].Nodes, logins[i].NodesFetched = nodes, fetched
 		}
 		return logins
 	})
+}
+
+// replaceNodes returns the nodes that the host must remember after a discovery, and the time to store
+// with them. lastFetched is the time that it has stored so far.
+//
+// A shorter cluster without a new node may not be a rebuild, but one of the old machines that has started
+// from a snapshot. The host then keeps the other nodes as a last resort, and stores the zero time, so that
+// it asks at every start until the cluster lists either them or a new node.
+func (c *apiClient) replaceNodes(given, discovered []string, lastFetched time.Time) (nodes []string, fetched time.Time) {
+	unlisted := withoutStrings(c.urls, slices.Concat(given, discovered))
+	hasNewNode := !containsAll(c.urls, discovered)
+	isInDoubt := c.cluster.state().isRebuilt() || lastFetched.IsZero()
+	c.dropReplacedNodes(given, discovered)
+	if !isInDoubt || len(unlisted) == 0 {
+		return discovered, time.Now()
+	}
+	if hasNewNode || c.cluster.state().isFallback() { // during a fallback, each read would wait for them
+		c.urls = withoutStrings(c.urls, unlisted)
+		return discovered, time.Now()
+	}
+	c.urls = uniqueStrings(c.urls, unlisted)
+	return slices.Concat(discovered, unlisted), time.Time{}
 }
 
 // dropReplacedNodes limits the client of a rebuilt cluster to the given and the newly discovered nodes.

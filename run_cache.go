@@ -167,11 +167,11 @@ func (c *apiClient) addCachedNodes(ctx context.Context) (refresh func()) {
 		if err != nil {
 			return // the next start tries again
 		}
-		latest := cachedNodes{Fetched: time.Now(), Source: cached.Source, Revision: seen.current}
+		latest := cachedNodes{Source: cached.Source, Revision: seen.current}
 		if slices.Contains(given, c.urls[0]) {
 			latest.Source = c.urls[0]
 		}
-		latest.Nodes = c.dropReplacedNodes(given, nodes)
+		latest.Nodes, latest.Fetched = c.replaceNodes(given, nodes, cached.Fetched)
 		c.urls = uniqueStrings(c.urls, nodes)
 		if pathErr == nil {
 			writeCacheFile(path, latest) // initialLayers reports an unwritable cache
