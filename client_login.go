@@ -508,9 +508,9 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 // replaceNodes returns the nodes that the host must remember after a discovery, and the time to store
 // with them. lastFetched is the time that it has stored so far.
 //
-// A shorter cluster without a new node may not be a rebuild, but one of the old machines that has started
-// from a snapshot. The host then keeps the other nodes as a last resort, and stores the zero time, so that
-// it asks at every start until the cluster lists either them or a new node.
+// A cluster that has fewer changes and no new node may be an old machine that has started from a
+// snapshot. The host then keeps the other nodes as a last resort. It stores the zero time, so that it
+// repeats the discovery at every start, until the cluster lists either those nodes or a new one.
 func (c *apiClient) replaceNodes(given, discovered []string, lastFetched time.Time) (nodes []string, fetched time.Time) {
 	unlisted := withoutStrings(c.urls, slices.Concat(given, discovered))
 	hasNewNode := !containsAll(c.urls, discovered)

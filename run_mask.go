@@ -209,8 +209,9 @@ func urlTokens(text string) (tokens []string) {
 	for _, afterScheme := range httpScheme.Split(text, -1)[1:] {
 		sections := urlSections.FindStringSubmatch(afterScheme) // matches any text
 		user, path, query := sections[1], sections[2], sections[3]
-		query = strings.TrimRight(query, "=")                // or a bare token's padding would make it a parameter's name
-		parts := append(urlSeparator.Split(query, -1), user) // a value in base64 may have a slash
+		// Base64 padding must not turn a bare token into a parameter's name, nor a slash split a value.
+		query = strings.TrimRight(query, "=")
+		parts := append(urlSeparator.Split(query, -1), user)
 		for segment := range strings.SplitSeq(path, "/") {
 			parts = append(parts, urlSeparator.Split(segment, -1)...)
 		}
