@@ -37,7 +37,7 @@ type forwarder struct {
 //	42-0
 //	42-0 46896e8d3cfce4c8e06341ea145dbba77808897123b79746006a5579c5389be7
 //
-// Older versions read and overwrite only the first line, so the second counts only while it repeats
+// In an old file, the second line may be missing or outdated, so it counts only if it repeats
 // that ID. The file is overwritten in place, and anything else is left over from a longer ID.
 type logPosition struct {
 	id   string

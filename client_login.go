@@ -193,7 +193,7 @@ func stripScheme(address string) string {
 type localServer struct {
 	key string
 	url string
-	dir string // the node's data; empty for older versions, which do not record their address
+	dir string // the node's data; empty if that does not record the node's address
 }
 
 // overrides returns the address of the login that commands would use without this server. It returns ""

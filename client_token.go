@@ -65,7 +65,7 @@ func (c credentials) awaitsNewKey(err error) bool {
 // readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in
 // place; Kubernetes does so hourly.
 func readAPIKeyFile(name string) (string, error) {
-	text, err := readInputFile(name)
+	b, err := readInputFile(name)
 	if e, ok := errors.AsType[*os.PathError](err); ok && !errors.Is(err, os.ErrPermission) {
 		// Do not echo the name. It may be an API key from the configuration, which can have any form.
 		return "", fmt.Errorf("%w: %w; set it to a path, or set CONFMAN_KEY to the API key", errKeyFile, e.Err)
@@ -73,7 +73,11 @@ func readAPIKeyFile(name string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errKeyFile, err)
 	}
-	key, err := cleanAPIKey(normalizeText(text))
+	text, err := decodeText(b)
+	if err != nil {
+		return "", fmt.Errorf("%w: %s: %v", errKeyFile, name, asProblem(err).detail)
+	}
+	key, err := cleanAPIKey(text)
 	if err == nil && key == "" {
 		err = errors.New("the file is empty")
 	}

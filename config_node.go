@@ -175,14 +175,18 @@ func (c *config) recordedNodeID(path string) (string, error) {
 	if !isServiceConfig(path) {
 		return "", nil
 	}
-	text, err := os.ReadFile(nodeIDFile)
+	b, err := os.ReadFile(nodeIDFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
 	if err != nil {
 		return "", err
 	}
-	id := strings.TrimSpace(normalizeText(text))
+	text, err := decodeText(b)
+	if err != nil {
+		return "", fmt.Errorf("%s: %v", nodeIDFile, asProblem(err).detail)
+	}
+	id := strings.TrimSpace(text)
 	if c.node(id).Id == "" {
 		return "", fmt.Errorf("%s holds %.64q, which is not the ID of a node", nodeIDFile, id)
 	}

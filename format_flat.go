@@ -30,7 +30,11 @@ type importFile struct {
 
 // parseImportFile detects the format of b and parses it for namespace ns.
 func parseImportFile(ns string, b []byte) (f importFile, err error) {
-	text, first := sniffFormat(normalizeText(b))
+	whole, err := decodeText(b)
+	if err != nil {
+		return f, err
+	}
+	text, first := sniffFormat(whole)
 	isJSON := first == '{' || first == '['
 	if isJSON && hasTooManyItems(text) {
 		return f, errTooManyValues
@@ -42,7 +46,7 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	case '[':
 		f, err = parseConsulExport(ns, text)
 	default:
-		f.settings, f.notes, err = parseEnvFile(b)
+		f.settings, f.notes, err = parseEnvText(whole)
 	}
 	if err != nil {
 		return f, err

@@ -89,6 +89,9 @@ func splitProperties(text string) (documents [][]setting, err error) {
 				continue
 			}
 		}
+		if err := checkUTF8(line, number); err != nil {
+			return nil, err
+		}
 		logical = append(logical, trimmed...)
 		if backslashes := len(trimmed) - len(strings.TrimRight(trimmed, `\`)); backslashes%2 == 1 {
 			logical = logical[:len(logical)-1]

@@ -150,37 +150,3 @@ func TestExchangedAddresses(t *testing.T) {
 	me.awaitCluster(3)
 	me.run("confman get web | grep -x GREETING=hello")
 }
-
-// leftoverRelease is the last release that takes the directory of the package's server for data, and lets
-// a hostname beat nodeIDFile.
-const leftoverRelease = "e5e2c1d6"
-
-// TestUpgradeKeepsNodeIDs starts with the files of that release's init, over a server that has stored
-// nothing. It then upgrades a cluster in which every machine has another node's ID in its file.
-func TestUpgradeKeepsNodeIDs(t *testing.T) {
-	t.Parallel()
-	older := releaseBinary(t, leftoverRelease)
-	c := newHostCluster(t, "ip-10-0-1-10.example.com", "10.0.1.11", "ip-10-0-1-12.example.com")
-	runOrFail(t, "install", older, c.share("older"))
-	me := c.nodes[0].admin()
-	me.retry("sudo confman ls")
-	me.runPrinted(me.run("sudo /mnt/older init " + strings.Join(c.addresses, " ")))
-	me.run("export CONFMAN_URL='LINK'")
-	me.retry("confman status | grep 'remove -join and Cluster.Join'")
-	for _, h := range c.nodes {
-		h.root().run("sed -i /Join/d /etc/confman/confman.json; systemctl restart confman")
-	}
-	me.awaitCluster(3)
-	me.run("confman set web GREETING=hello")
-
-	for i, wrongID := range []string{"node2", "node1", "node1"} {
-		c.nodes[i].root().run("install /mnt/older /usr/bin/confman; echo " + wrongID + " >/etc/confman.node; systemctl restart confman")
-	}
-	me.awaitCluster(3)
-	for _, h := range c.nodes {
-		h.installPackage()
-		me.awaitCluster(3)
-		h.root().run("cmp /mnt/confman /usr/bin/confman; " + checkServiceConfig + " 2>&1 | grep /etc/confman.node")
-	}
-	me.run("confman get web | grep -x GREETING=hello")
-}

@@ -395,7 +395,6 @@ func TestDescribeLockHolder(t *testing.T) {
 	own := strconv.Itoa(os.Getpid())
 	for text, want := range map[string]string{
 		"1 " + pidNamespace() + "\n":    "process 1",
-		"1\n":                           "process 1", // written by older versions
 		"1 pid:[1]\n":                   elsewhere,
 		own + "\n":                      elsewhere,
 		own + " " + pidNamespace() + "": elsewhere,

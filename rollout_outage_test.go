@@ -56,18 +56,6 @@ var outageTests = []decisionTest{
 		r.leave("d", exitStopped)
 		r.want("settled complete:")
 	}},
-	{"the exit of an older supervisor neither begins nor ends an outage", "a", func(r *rig) {
-		crash := func(m *rigMember, _ int64) {
-			m.isSilent = true
-			m.Exit = exitCrashed
-			r.send(m.ID)
-		}
-		r.play("a", crash)
-		r.check(!r.IsDown, "no outage")
-		r.leave("b", exitFailed)
-		r.play("c", crash)
-		r.check(r.IsDown, "an outage")
-	}},
 	{"a group that has passed nothing is down from its second crash", "", func(r *rig) {
 		r.leave("a", exitFailed)
 		r.run(2 * crashMemory)
@@ -343,7 +331,7 @@ func TestOutageIsReported(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	p := playInstance(t, n, n.addKey(t, "shop", "app", "shop"), "shop")
 
-	p.in.Health = healthFailing // without a reason, as from an older supervisor
+	p.in.Health = healthFailing // without a reason
 	p.until(func(groupView) bool { return true })
 	n.wantRolloutMetrics(t, 0, 1)
 	if g := n.rollouts(t, adminKey, "").Items[0]; !g.Outage || g.FailingReason == "" {

@@ -224,10 +224,6 @@ var disturbances = map[string]func(s simScript, in *simInstance){
 	"drains": func(s simScript, in *simInstance) {
 		s.after(0, 20, func() { s.end(in, exitStopped, false) }) // the supervisor leaves at once
 	},
-	"drains under an older supervisor": func(s simScript, in *simInstance) {
-		at := s.now + s.seconds(0, 20)
-		s.when(func() bool { return s.now > at && in.status.Health == healthOK }, func() { in.isDraining = true })
-	},
 	"crashes while it starts": func(s simScript, in *simInstance) {
 		life := s.seconds(1, 3)
 		s.keepRunning(in, 3, func(in *simInstance) { in.crashesAfter = life })
@@ -312,10 +308,8 @@ func simulateChurn(sim *simulation) {
 		}
 		s.want(isDone(), good+" everywhere, while one "+strings.Join(chosen, ", one "))
 		isFinal := func() bool {
-			isDraining := func(in *simInstance) bool { return in.isDraining } // -wait waits until it has exited
 			open := []changeOutcome{changePending, changeInconclusive}
-			hasOutcome := s.leader != nil && !slices.Contains(open, s.leader.outcome(1, s.revision(), 0))
-			return hasOutcome || slices.ContainsFunc(instances, isDraining)
+			return s.leader != nil && !slices.Contains(open, s.leader.outcome(1, s.revision(), 0))
 		}
 		s.advance(churnBound, isFinal)
 		// An exit around an election can go unheard, and constant restarts can hide the replacement.
@@ -354,8 +348,6 @@ func (s simScript) isHeldUp() bool {
 // mayHoldUp reports whether one of the documented limits applies to an instance.
 func (s simScript) mayHoldUp(in *simInstance) bool {
 	switch {
-	case in.isDraining: // without saying so
-		return true
 	case in.next.Exit == exitStopped:
 		hadFailed := in.wasHealthy && in.status.Tried != nil
 		isRepeat := in.wasHealthy && !in.lastProbeOK && s.stops >= stopsPerLoss
@@ -883,7 +875,7 @@ func (s *simulation) checkOverridden(in *simInstance) {
 	for _, o := range g.overrides {
 		// One that has missed the override and a whole rollout catches up in a turn.
 		hasMissedIt := in.cutOffUntil != 0 && in.record.Override == 0
-		if in.values[o.key] != o.value && !in.cannotRunForced && !in.isDraining && !hasMissedIt {
+		if in.values[o.key] != o.value && !in.cannotRunForced && !hasMissedIt {
 			s.violatef("%s runs %q instead of the override %q", in.name, in.values[o.key], o.value)
 		}
 	}

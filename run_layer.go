@@ -17,9 +17,9 @@ import (
 )
 
 // A layer holds the settings of one namespace. Its JSON encoding is the format of a cache file, in
-// which secrets stay encrypted. Older versions read and write no entries.
+// which secrets stay encrypted. An old cache file has values instead of entries.
 type layer struct {
-	Values  map[string]string     `json:"values"`           // by variable name; see prepareLayer
+	Values  map[string]string     `json:"values,omitzero"`  // by variable name; see prepareLayer
 	Entries map[string]typedValue `json:"entries,omitzero"` // by key; nil only in an older cache
 	ETag    string                `json:"etag"`             // empty if the namespace was deleted
 	At      time.Time             `json:"at"`               // when it was fetched

@@ -306,7 +306,7 @@ func describeLockHolder(contents string) string {
 	if pid == strconv.Itoa(os.Getpid()) { // only possible in another namespace
 		return outsider
 	}
-	if namespace != "" && namespace != pidNamespace() {
+	if namespace != pidNamespace() {
 		return outsider
 	}
 	return "process " + pid

@@ -44,7 +44,7 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
     response = await fetch('api/v1' + request.path + queryString(request.query), {
       method,
       headers: {'X-API-Key': state.apiKey, ...headers},
-      body: typeof request.body === 'object' ? JSON.stringify(request.body) : request.body,
+      body: typeof request.body === 'object' && !(request.body instanceof File) ? JSON.stringify(request.body) : request.body,
       cache: 'no-store',
       redirect: 'manual',
       signal: AbortSignal.any([AbortSignal.timeout(30000), signal].filter(Boolean)),
@@ -186,7 +186,8 @@ export async function streamEvents(ns, {since, id}, signal, onEvents) {
 export function curl({method, path, query, headers = {}, body}) {
   const words = ['curl', method && '-X ' + method, '-H "X-API-Key: $KEY"']
   for (const [name, value] of Object.entries(headers)) words.push('-H ' + shellQuote(`${name}: ${value}`))
-  if (body) words.push('-d ' + shellQuote(typeof body === 'string' ? body : JSON.stringify(body)))
+  if (body instanceof File) words.push('--data-binary ' + shellQuote('@' + body.name))
+  else if (body) words.push('-d ' + shellQuote(typeof body === 'string' ? body : JSON.stringify(body)))
   words.push(shellQuote(new URL(`api/v1${path}${queryString(query)}`, location.href).href))
   return words.filter(Boolean).join(' ')
 }

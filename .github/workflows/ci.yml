@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the upgrade tests and calls.py build earlier releases
+          fetch-depth: 0 # the upgrade tests and calls.py build the current release
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:
