@@ -17,6 +17,9 @@ const byteOrderMark = "\ufeff"
 const msgInvalidUTF8 = `invalid UTF-8; save the file as UTF-8, or if it is in Windows-1252 or Latin-1, ` +
 	`convert it with "iconv -f WINDOWS-1252 -t UTF-8"`
 
+var errNULBytes = errBadRequest.errorf("the file contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do; " +
+	"save it as UTF-8")
+
 // decodeText returns the text of a file in UTF-8, or in the encoding that its byte order mark
 // specifies, without that mark.
 //

@@ -60,10 +60,12 @@ func TestFileEncodings(t *testing.T) {
 			toUTF16(binary.BigEndian, byteOrderMark+"\na") + "\xd8\x3d": "line 2: invalid UTF-16",
 			"\n" + strings.Replace(clean, "à", "\xe0", 1):               "UTF-8",
 		}
-		if tc.format != formatEnv && tc.format != formatFlat { // there, a CR can be part of a value
-			files = append(files, strings.ReplaceAll(clean, "\n", "\r"), strings.Replace(clean, "\n", "\r\n", 2))
+		if tc.format != formatFlat || clean == asEnv {
 			bad[toUTF16(binary.LittleEndian, clean)] = "UTF-16 without a byte order mark"
 			bad["\xff\xfe\x00\x00a\x00\x00\x00"] = "UTF-32"
+		}
+		if tc.format != formatEnv && tc.format != formatFlat { // there, a CR can be part of a value
+			files = append(files, strings.ReplaceAll(clean, "\n", "\r"), strings.Replace(clean, "\n", "\r\n", 2))
 		}
 		for _, file := range files {
 			if got, err := parseTexts(tc.format, file); err != nil || !maps.Equal(got, want) {
