@@ -39,6 +39,9 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	if isJSON && hasTooManyItems(text) {
 		return f, errTooManyValues
 	}
+	if err := checkUTF8(text, 1); err != nil && isJSON {
+		return f, err
+	}
 	switch first {
 	case '{':
 		f.object, err = parseJSONObject(text)

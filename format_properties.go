@@ -70,6 +70,7 @@ func splitProperties(text string) (documents [][]setting, err error) {
 	number, count := 0, 0
 	for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line terminates a continuation
 		number++
+		line = strings.TrimPrefix(line, byteOrderMark) // as in "cat a.properties b.properties"
 		trimmed := strings.TrimLeft(line, propertySpace)
 		previous := comment
 		comment = 0

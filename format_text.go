@@ -14,7 +14,7 @@ import (
 
 const byteOrderMark = "\ufeff"
 
-const msgInvalidUTF8 = `invalid UTF-8; save the file as UTF-8, or if it is in Windows-1252 or Latin-1, ` +
+const msgInvalidUTF8 = `invalid UTF-8; retype the character, or if the whole file is in Windows-1252 or Latin-1, ` +
 	`convert it with "iconv -f WINDOWS-1252 -t UTF-8"`
 
 var errNULBytes = errBadRequest.errorf("the file contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do; " +

@@ -58,7 +58,7 @@ func TestFileEncodings(t *testing.T) {
 		bad := map[string]string{
 			toUTF16(binary.LittleEndian, byteOrderMark+clean) + "x":     fmt.Sprintf("line %d: invalid UTF-16", strings.Count(clean, "\n")+1),
 			toUTF16(binary.BigEndian, byteOrderMark+"\na") + "\xd8\x3d": "line 2: invalid UTF-16",
-			"\n" + strings.Replace(clean, "à", "\xe0", 1):               "UTF-8",
+			"\n" + strings.Replace(clean, "à", "\xe0", 1):               "iconv",
 		}
 		if tc.format != formatFlat || clean == asEnv {
 			bad[toUTF16(binary.LittleEndian, clean)] = "UTF-16 without a byte order mark"
