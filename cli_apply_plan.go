@@ -26,6 +26,9 @@ type plan struct {
 // compare returns the plan that turns existing into the file's settings.
 func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err error) {
 	p = plan{namespaceFile: f, existing: existing}
+	if err := checkNewKeys(len(f.settings), len(existing)); err != nil {
+		return p, fmt.Errorf("%s: %w", f.name, err)
+	}
 	keys := newKeySet(maps.Keys(existing))
 	if f.format == formatEnv {
 		p.desired, err = f.resolveVariables(keys)
@@ -44,6 +47,11 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	}
 	if err := p.resolveSecrets(); err != nil {
 		return p, err
+	}
+	for _, key := range slices.Sorted(maps.Keys(p.desired)) {
+		if err := checkDecrypted(key, p.desired[key].Value, existing[key].Value); err != nil {
+			return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
+		}
 	}
 	p.resolveRecipients()
 	p.resolveOmitted(keys)

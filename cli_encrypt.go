@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -116,10 +117,14 @@ func predecessors(current namespaceData) func(key string) entry {
 }
 
 // encryptFlatFile encrypts the selected settings of a file and those that are already secrets in the
-// namespace, and plans its write. With prune, that deletes the variables that the file omits.
-func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespaceData, selected secretSelection, prune bool) (
-	file encryptedFile, err error,
-) {
+// namespace, and plans its write. With prune, that deletes the variables that the file omits. checkTypes
+// decides about a result of lostTypes that is not empty.
+func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespaceData, selected secretSelection, prune bool,
+	checkTypes func(finding string) error,
+) (file encryptedFile, err error) {
+	if err := checkNewKeys(len(f.settings)+len(f.object), len(current.entries)); err != nil {
+		return file, err
+	}
 	parsed, err := f.parsed()
 	if err != nil {
 		return file, describeProblem(err)
@@ -131,6 +136,11 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 	}
 	if err != nil {
 		return file, describeProblem(err)
+	}
+	if finding := resolved.lostTypes(stored); finding != "" {
+		if err := checkTypes(finding); err != nil {
+			return file, err
+		}
 	}
 
 	file = newEncryptedFile(current, f.values(), f.types(), resolved.keys)
@@ -156,6 +166,22 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 	return file, nil
 }
 
+// checkNewKeys refuses a file that must add more keys than one write can, before any work on its values.
+func checkNewKeys(inFile, stored int) error {
+	if inFile-stored > maxChanges {
+		return describeProblem(errTooManyKeys)
+	}
+	return nil
+}
+
+// confirmLostTypes asks about a result of lostTypes.
+func (c *cli) confirmLostTypes(finding string) error {
+	if c.isInsistent() {
+		return nil
+	}
+	return askToProceed(finding, "Store the text?", "correct the value, or add -y to store it as a string")
+}
+
 // plan sets the changes that import a resolved file.
 func (f *encryptedFile) plan(resolved parsedFile, stored map[string]typedValue, prune bool) error {
 	changes, extras, err := resolved.planImport(stored, prune)
@@ -174,7 +200,7 @@ func describeProblem(err error) error {
 // encryptSelected returns what to send in place of some values of a file: the ciphertexts of the
 // selected settings, of existing secrets and of passwords that the user accepts, and the recipients.
 func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile, selected secretSelection) (map[string]string, error) {
-	if err := checkRecipients(file.values); err != nil {
+	if err := cmp.Or(checkSizes(file.values), checkRecipients(file.values)); err != nil {
 		return nil, err
 	}
 	accepted, err := c.offerEncryption(ctx, file, ns, selected)
@@ -223,6 +249,17 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	maps.Copy(replacements, encrypted)
 	warnf("%s: %s", recipients, joinKeys(slices.Sorted(maps.Keys(plaintexts))))
 	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
+}
+
+// checkSizes refuses a value that no server accepts, before the search for passwords spends seconds on it.
+func checkSizes(values map[string]string) error {
+	for name, value := range values {
+		if len(value) > maxValueBytes {
+			return fmt.Errorf("%s has %d bytes, and no value may have more than %d; store the data elsewhere and its URL here",
+				truncate(name, 100), len(value), maxValueBytes)
+		}
+	}
+	return nil
 }
 
 // restoreAsWritten gives the values that will be secrets the form that they have in the file. It
@@ -401,7 +438,7 @@ func warnRecipientChange(ns, oldList, newList string) {
 }
 
 // offerEncryption asks whether to encrypt the settings that look like passwords, before any node
-// sees them. It returns their names if the user agrees. If it cannot prompt, it prints a warning.
+// sees them. It returns their names if the user agrees. If it cannot prompt, it fails.
 func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (names []string, err error) {
 	if names = c.findPasswords(ctx, file, ns, selected); names == nil {
 		return nil, nil
@@ -411,11 +448,20 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 		return nil, err
 	}
 	list := strings.Join(names, ", ")
+	advice := c.encryptionAdvice(ns, names, selected)
+	// A secret must never revert to plaintext.
 	revertsToPlaintext := c.revert != nil && slices.ContainsFunc(names, func(name string) bool { return file.existing[name] != "" })
-	canPrompt := !c.yes && isInteractive()
-	if !canPrompt || revertsToPlaintext { // a secret must never revert to plaintext
-		warnf("not encrypting values that look like passwords: %s; %s", list, c.encryptionAdvice(ns, names, selected))
-		return nil, nil
+	if c.yes || !isInteractive() || revertsToPlaintext {
+		isNewLeak := func(name string) bool {
+			old := file.existing[name]
+			return !looksLikePassword(name, old) || stubPassword.MatchString(old)
+		}
+		if !slices.ContainsFunc(names, isNewLeak) || c.isInsistent() {
+			warnf("not encrypting values that look like passwords: %s; %s", list, advice)
+			return nil, nil
+		}
+		return nil, askToProceed("these values look like passwords: "+list, "Store them as plaintext?",
+			advice+", or add -y to store them as plaintext")
 	}
 
 	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, file.values[recipientsKey])
@@ -435,10 +481,30 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	return names, nil
 }
 
+// stubPassword matches the words that stand in for a password until the real one is known.
+var stubPassword = regexp.MustCompile(`(?i)^(todo|tbd|fixme|(change|replace)[-_ ]?me|placeholder|dummy|example|x+)$`)
+
+// isInsistent reports whether a write must not stop for a doubt about its values. -now counts, because a
+// kill switch such as PASSWORD_RESET=paused can look like a password.
+func (c *cli) isInsistent() bool { return c.yes || c.now }
+
+// askToProceed returns nil if the user accepts a finding at a prompt. A question that cannot be asked is
+// an error, which ends in advice.
+func askToProceed(finding, question, advice string) error {
+	if !isInteractive() {
+		return fmt.Errorf("nothing was changed, because %s; %s", finding, advice)
+	}
+	yes, err := promptOnTTY(finding+". "+question, defaultNo)
+	if err == nil && !yes {
+		return fmt.Errorf("%w; %s", errDeclined, advice)
+	}
+	return err
+}
+
 // encryptionAdvice says how to store some settings as secrets instead.
 func (c *cli) encryptionAdvice(ns string, names []string, selected secretSelection) string {
 	if !selected.isUnavailable {
-		return fmt.Sprintf("use -secret=%s to encrypt them", shellQuote(strings.Join(names, ",")))
+		return fmt.Sprintf("add -secret=%s to encrypt them", shellQuote(strings.Join(names, ",")))
 	}
 	flags := c.keptFlags("propose", "wait", "type") // a secret must never revert to plaintext
 	advice := fmt.Sprintf(`to encrypt one, pipe its value to "confman set %s%s -secret %s"`, ns, flags, shellArgs(names[0]))

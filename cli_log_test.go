@@ -325,5 +325,5 @@ func TestLogCannotBeReordered(t *testing.T) {
 		t.Fatal(resp)
 	}
 	mustContain(t, s.wantInTerminal(0, "", nil, "log", "web"), "b·o", "K·EY", "wh·y")
-	s.wantExit(0, "", "log web", "b\u202eo", "K\u202eEY", "wh\u202ey")
+	s.wantExit(0, "", "log web", "b·o", "K·EY", "wh·y")
 }

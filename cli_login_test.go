@@ -167,7 +167,7 @@ func TestLoginLink(t *testing.T) {
 		return nil
 	})
 	// So does a host that has run with the link once, and a new one with what "key add" prints for it.
-	out = operator.wantInTerminal(0, "for a host", nil, "key", "add", "shop", "-role", "app")
+	out = operator.wantInTerminal(0, "for a host", nil, "key", "add", "shop", "-role", "app", "-namespaces", "login-link")
 	hosts := []*shell{newHomeShell(t), newHomeShell(t)}
 	hosts[0].env = append(hosts[0].env, "CONFMAN_URL="+link)
 	hosts[1].env = append(hosts[1].env, regexp.MustCompile(`CONFMAN_URL=\S+`).FindString(out))

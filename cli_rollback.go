@@ -56,7 +56,7 @@ func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.Canc
 // An undo would skip that variable, and so restore only part of the change.
 func (c *cli) checkReversible(differences []difference) error {
 	if key := encryptedPlaintext(differences); c.rollback && key != "" {
-		return fmt.Errorf("-rollback would revert the secret %s to plaintext; encrypt it first, without -rollback", sanitize(key))
+		return fmt.Errorf("-rollback would revert the secret %s to plaintext; encrypt it first, without -rollback", key)
 	}
 	return nil
 }

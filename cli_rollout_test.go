@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func TestRolloutTally(t *testing.T) {
 	for _, test := range loadRolloutCases(t) {
 		r := newRollout(test.Items, test.Before, 2)
 		r.unreadNodes = test.UnreadNodes
-		got := rolloutTally{ids(r.running), ids(r.failed), ids(r.gone), ids(r.pending), ids(r.waiting), ids(r.deferred),
+		got := rolloutTally{ids(r.running), ids(r.failed), ids(r.gone), ids(slices.Concat(r.pending, r.outdated)), ids(r.waiting), ids(r.deferred),
 			r.total(), r.isInProgress(time.Now()), r.isHarmful()}
 		if got != test.Want {
 			t.Errorf("%s: got %+v, want %+v", test.Name, got, test.Want)
@@ -69,6 +70,9 @@ func parsePrograms(text string) (programs []runningProgram) {
 		name, application, _ := strings.Cut(parts[0], ".")
 		revision, seen, _ := strings.Cut(parts[2], "/")
 		p := runningProgram{programReport{ID: application + "-" + name, Name: "node@" + name, State: parts[1]}, "app"}
+		if p.State == "unattended" {
+			p.State, p.Reason = stateNextStart, reasonUnattended
+		}
 		p.Revision, _ = strconv.ParseUint(revision, 10, 64)
 		p.Seen, _ = strconv.ParseUint(cmp.Or(seen, revision), 10, 64)
 		programs = append(programs, p)
@@ -110,6 +114,17 @@ func TestRolloutFailure(t *testing.T) {
 		{before: "a.web:running:1", after: "b.api:running:2", want: "gone .API key app.: node@a$", rollsBack: true},
 		{before: "a:running:1", after: "a:running:3", want: "^$"},
 		{before: "a:running:1", after: "a:running:3", verdicts: rolloutList{ReplacedIn: 3}, want: "undone in revision 3"},
+
+		// A command without a mode is pending until it exits, but undoes no change that another instance runs.
+		{after: "a:unattended:1/2", want: "^-wait expired with 0 of 1 .*node@a.*-rolling", rollsBack: true},
+		{after: "a:unattended:1/2 b:running:2", want: "^-wait expired with 1 of 2 .*node@a"},
+		{after: "a:unattended:1/2 b:unattended:2", want: "^-wait expired .*node@a"},
+		{after: "a:unattended:1/2", verdicts: group(changePassed), want: "^-wait expired .*node@a"},
+		{after: "a:unattended:1/2 b:next-start:1/2", want: "^-wait expired .*node@a", rollsBack: true},
+		{after: "a:unattended:1/2 b:running:2 c:failed:1/2", want: "node@c failed", rollsBack: true},
+		{before: "a:unattended:1", want: "^$"},
+		{before: "a:unattended:1", after: "a:unattended:2", want: "^$"},
+		{after: "a:next-start:1/2", want: "^$"},
 
 		// The reports of a group do not count.
 		{before: "a" + rolling + ":running:1", after: "b" + rolling + ":failed:1/2", verdicts: group(changePassed), want: "^$"},

@@ -59,12 +59,11 @@ func TestSetRequestCount(t *testing.T) {
 func TestSetTerminalDiff(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.env = append(s.env, "CI=true") // suppress the offer to encrypt passwords
 	const ns = "set-shows"
 	passwordNote := regexp.MustCompile(`confman: .*(-secret|are not encrypted).*\n`)
 	check := func(want string, args ...string) {
 		t.Helper()
-		code, out := s.runInTerminal(nil, append([]string{"set", ns}, args...)...)
+		code, out := s.runInTerminal(nil, append([]string{"set", "-y", ns}, args...)...)
 		diff, _, done := strings.Cut(strings.ReplaceAll(out, "\r", ""), "1 changed, revision ")
 		if code != 0 || !done || passwordNote.ReplaceAllString(diff, "(note)\n") != want {
 			t.Errorf("set %q: got exit code %d, %q; want %q", args, code, out, want)
@@ -342,7 +341,7 @@ func TestGetOnTerminal(t *testing.T) {
 	}
 }
 
-// TestTerminalEscapes checks that control characters reach pipes and files, but never a terminal.
+// TestTerminalEscapes checks that control characters reach pipes and files only as data, and never a terminal.
 func TestTerminalEscapes(t *testing.T) {
 	t.Parallel()
 	const ns, value = "escapes", "a\x1b[31m\u009b0m\amark"
@@ -365,7 +364,7 @@ func TestTerminalEscapes(t *testing.T) {
 	if out := s.mustRun("get", ns, "A"); out != value {
 		t.Errorf("pipe: got %q, want %q", out, value)
 	}
-	s.mustFail(1, value, "get", "escapes,escapes", value)
+	s.mustFail(1, "a·[31m·0m·mark", "get", "escapes,escapes", value)
 	s.runInTerminal(nil, "get", ns, "A", "-o", "out")
 	if got := text(t, filepath.Join(s.dir, "out")); got != value {
 		t.Errorf("file: got %q, want %q", got, value)

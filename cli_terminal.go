@@ -160,15 +160,7 @@ func diffValues(before, after map[string]typedValue) (diffs []difference) {
 	return diffs
 }
 
-// sanitize applies makeVisible if standard output is a terminal.
-func sanitize(s string) string {
-	if !isTerminal(os.Stdout) {
-		return s
-	}
-	return makeVisible(s)
-}
-
-// makeVisible prepares text for a terminal. It replaces control characters, which prevents escape
+// makeVisible prepares text for people. It replaces control characters, which prevents escape
 // sequence injection, and the characters without a glyph, so that different keys look different.
 func makeVisible(s string) string {
 	const keycap = "\ufe0f\u20e3" // follows an ASCII digit
@@ -195,7 +187,7 @@ func isModifier(r rune) bool {
 }
 
 func hasNoGlyph(r rune) bool {
-	return unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
+	return r > unicode.MaxASCII && unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }
 
 // replaceControls replaces invalid UTF-8, and all control characters except newline and tab.
@@ -208,21 +200,28 @@ func replaceControls(s string) string {
 	}, s)
 }
 
-// A safeWriter applies makeVisible if its file is a terminal, and otherwise writes the
-// exact bytes. Each write must consist of whole characters.
+// A safeWriter applies makeVisible, also for a pipe or a file, because a pager or a CI log interprets
+// control characters too. Each write must consist of whole characters.
 type safeWriter struct{ file *os.File }
 
-// Use these for any output that may contain text from a user or a server.
+// Use these for any output to people that may contain text from a user or a server.
 var safeStdout, safeStderr = safeWriter{os.Stdout}, safeWriter{os.Stderr}
 
 func (w safeWriter) Write(b []byte) (int, error) {
-	if !isTerminal(w.file) {
-		return w.file.Write(b)
-	}
 	if _, err := w.file.WriteString(makeVisible(string(b))); err != nil {
 		return 0, err
 	}
 	return len(b), nil
+}
+
+// A dataWriter writes the exact bytes, unless its file is a terminal.
+type dataWriter struct{ file *os.File }
+
+func (w dataWriter) Write(b []byte) (int, error) {
+	if isTerminal(w.file) {
+		return safeWriter(w).Write(b)
+	}
+	return w.file.Write(b)
 }
 
 // warnf prints a note or an error to standard error, without any credentials that it quotes.
@@ -305,7 +304,7 @@ func readSecret(prompt string) (string, error) {
 }
 
 func printLine(out *os.File, b jsontext.Value) error {
-	_, err := fmt.Fprintf(safeWriter{out}, "%s\n", bytes.TrimSpace(b))
+	_, err := fmt.Fprintf(dataWriter{out}, "%s\n", bytes.TrimSpace(b))
 	return err
 }
 
@@ -360,20 +359,13 @@ func tableCell(text string, maxBytes int) string {
 	return replaceControls(oneLine.Replace(truncate(text, maxBytes)))
 }
 
-// warnIfExposed warns if every user can read a file into which decrypted secrets were written, and
-// reports whether it did. An existing file keeps its mode, which after a checkout is typically 0644.
-func warnIfExposed(name string) bool {
-	info, err := os.Stat(name)
-	isStoredFile := err == nil && name != "-" && !isStream(name, info)
-	if !isStoredFile {
-		return false
+// checkPrivateOutput refuses the file of -o as a place for decrypted secrets if every user can read it. An
+// existing file keeps its mode, which after a checkout is typically 0644.
+func checkPrivateOutput(name string) error {
+	if name == "-" || !isPublicFile(name) {
+		return nil
 	}
-	isWorldReadable := info.Mode()&othersRead != 0
-	if !isWorldReadable || isWindows {
-		return false
-	}
-
-	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
-		name, info.Mode().Perm(), shellPath(name))
-	return true
+	return fmt.Errorf("not writing decrypted secrets to %s, which every user can read; %s", name, chmodAdvice(name))
 }
+
+func chmodAdvice(name string) string { return fmt.Sprintf(`run "chmod o= %s"`, shellPath(name)) }

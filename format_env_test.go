@@ -61,7 +61,7 @@ func loadEnvCases(t *testing.T) (cases []*envCase) {
 func TestParseEnvFile(t *testing.T) {
 	t.Parallel()
 	for _, c := range loadEnvCases(t) {
-		settings, notes, err := parseEnvFile(c.file)
+		settings, notes, err := parseEnvFile(c.file, maxFileValues)
 		values := map[string]string{}
 		for _, s := range settings {
 			values[s.name] = s.value
@@ -125,7 +125,7 @@ func FuzzEnvFile(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, file []byte) {
-		settings, notes, err := parseEnvFile(file)
+		settings, notes, err := parseEnvFile(file, maxFileValues)
 		if err != nil && (settings != nil || notes != nil) {
 			t.Errorf("got settings %v and notes %q along with error %v", settings, notes, err)
 		}
@@ -136,7 +136,7 @@ func FuzzEnvFile(f *testing.F) {
 			}
 			printed += s.name + "=" + envQuote(s.value) + "\n"
 		}
-		again, _, err := parseEnvFile([]byte(printed))
+		again, _, err := parseEnvFile([]byte(printed), maxFileValues)
 		if err != nil || len(again) != len(settings) {
 			t.Fatalf("%q parses as %v, but its quoted form %q does not: %v", file, settings, printed, err)
 		}
@@ -197,7 +197,7 @@ func TestDotenvReaders(t *testing.T) {
 func TestEnvBareCarriageReturns(t *testing.T) {
 	t.Parallel()
 	for _, first := range []string{`A=1`, `A=`, `A="1"`, `A='1'`, `A="1" `, `A="1" # c`, `A='1'x`, `# c`, `export A="1"`} {
-		_, _, err := parseEnvFile([]byte(first + "\rB=\"2\"\r"))
+		_, _, err := parseEnvFile([]byte(first+"\rB=\"2\"\r"), maxFileValues)
 		if err == nil || !strings.Contains(asProblem(err).detail, msgCarriageReturn) {
 			t.Errorf("%s: got %v, want an error about the carriage return", first, err)
 		}

@@ -1,4 +1,4 @@
-// This file implements the references of -expand, such as ${DB_HOST}: their syntax, and their
+// This file implements references such as ${DB_HOST}: their syntax, and their
 // resolution among merged settings. run_expand.go applies it to layers.
 //
 //	${A}                  the setting whose variable name is A, which must exist
@@ -8,11 +8,15 @@
 //
 // The text ends at the matching brace, and may hold references. Everything else stays as it is.
 // In the value of A itself, ${A} is what the earlier layers supply.
+//
+// That is the strict form, which -expand selects. Without it, a value may as well be a password, or a
+// template that the application resolves, so see expander.isStrict.
 
 package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -40,8 +44,9 @@ type valueRef struct {
 var valueRefStart = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)(\}|:?[-?])`)
 
 // replaceRefs replaces each reference in text with the value that resolve returns, or with its
-// default if that is not found. It never scans a value that it has inserted.
-func replaceRefs(text string, resolve func(valueRef) (value string, found bool, err error)) (string, error) {
+// default if that is not found. It never scans a value that it has inserted. isEscape receives the text
+// from the second character of each $${, and reports whether that stands for ${.
+func replaceRefs(text string, isEscape func(rest string) bool, resolve func(valueRef) (value string, found bool, err error)) (string, error) {
 	if !strings.Contains(text, "${") {
 		return text, nil
 	}
@@ -54,6 +59,9 @@ func replaceRefs(text string, resolve func(valueRef) (value string, found bool, 
 			continue
 		}
 		if strings.HasPrefix(text[i:], "$${") {
+			if !isEscape(text[i+1:]) {
+				b.WriteByte('$')
+			}
 			b.WriteString("${")
 			i += 2
 			continue
@@ -110,7 +118,7 @@ func closingBraces(text string) map[int]int {
 
 // referredNames returns the names that text refers to, including those in defaults.
 func referredNames(text string) (names []string) {
-	replaceRefs(text, func(ref valueRef) (string, bool, error) {
+	replaceRefs(text, func(string) bool { return true }, func(ref valueRef) (string, bool, error) {
 		names = append(names, ref.name)
 		return "", false, nil
 	})
@@ -130,12 +138,15 @@ func (e expandError) summary() string {
 	return fmt.Sprintf("cannot expand %s: %s", truncate(e.key, 100), e.problem)
 }
 
-func (e expandError) Error() string {
-	text := e.summary()
-	if e.name != "" {
-		text += " (" + truncate(e.name, 100) + ")"
+func (e expandError) describe() string {
+	if e.name == "" {
+		return e.summary()
 	}
-	return text + "; fix the settings, or write $${ for a literal ${"
+	return e.summary() + " (" + truncate(e.name, 100) + ")"
+}
+
+func (e expandError) Error() string {
+	return e.describe() + "; fix the settings, or write $${ for a literal ${"
 }
 
 // A nameScope holds merged settings, and knows which of them each name refers to.
@@ -200,6 +211,11 @@ type expander struct {
 	nameScope
 	maxValue int // in bytes
 
+	// Unless isStrict is set, nothing is an error. A value stays as stored unless it names a setting and
+	// resolves wholly, and neither a secret nor limited text leaves its layer.
+	isStrict   bool
+	unresolved map[string]bool // the keys whose values name a setting, but stay as stored
+
 	before func(layer int) (nameScope, error)   // merges the layers that precede one
 	reveal func(layerValue) (typedValue, error) // replaces a secret that is needed and still encrypted
 
@@ -215,7 +231,7 @@ type substitution struct{ source, target string }
 
 func newExpander(s nameScope) *expander {
 	return &expander{
-		nameScope: s, maxValue: maxExpandedValue,
+		nameScope: s, maxValue: maxExpandedValue, isStrict: true, unresolved: map[string]bool{},
 		started: map[string]bool{}, finished: map[string]bool{}, substitutions: map[substitution]bool{},
 	}
 }
@@ -274,16 +290,59 @@ func (x *expander) expand(key string) (err error) {
 			return err
 		}
 	}
-	if v.mayRefer() {
-		e := valueExpansion{expander: x, key: key, stored: v, result: v}
-		err = e.run()
-		v = e.result
-	} else {
+	switch {
+	case !v.mayRefer():
 		x.noteUnexpanded(v)
+	case x.isStrict || x.namesSetting(v.Value):
+		e := valueExpansion{expander: x, key: key, stored: v, result: v}
+		if err = e.run(); err == nil {
+			v = e.result
+			x.notes = append(x.notes, e.warnings...)
+		}
+	}
+	if err != nil && !x.isStrict {
+		x.leaveUnresolved(key, v, err)
+		err = nil
 	}
 	x.values[key] = v
 	x.finished[key] = true
 	return err
+}
+
+// leaveUnresolved records that a value stays as stored, and why.
+func (x *expander) leaveUnresolved(key string, v layerValue, cause error) {
+	e, ok := errors.AsType[expandError](cause)
+	if !ok {
+		e = expandError{key: v.key, problem: "a value that it refers to is unavailable"}
+	}
+	x.unresolved[key] = true
+	x.notes = append(x.notes, e.describe()+"; passing it as stored")
+}
+
+// namesSetting reports whether any ${ in text, escaped or not, starts with the name of a setting.
+func (s nameScope) namesSetting(text string) bool {
+	for {
+		i := strings.Index(text, "${")
+		if i < 0 {
+			return false
+		}
+		if s.startsWithSetting(text[i:]) {
+			return true
+		}
+		text = text[i+len("${"):]
+	}
+}
+
+// startsWithSetting reports whether text starts with a reference to a setting. In Spring's ${pool-size},
+// the hyphen is part of another name.
+func (s nameScope) startsWithSetting(text string) bool {
+	match := valueRefStart.FindStringSubmatch(text)
+	if match == nil {
+		return false
+	}
+	name, operator := match[1], match[2]
+	isSpringName := operator == "-" && name != strings.ToUpper(name)
+	return s.has(name) && !isSpringName
 }
 
 // A valueExpansion is the work on one value.
@@ -294,11 +353,11 @@ type valueExpansion struct {
 
 	size      int // of what it has inserted
 	hasSource bool
-	noted     []string // the formats of its warnings
+	warnings  []string
 }
 
 func (e *valueExpansion) run() (err error) {
-	e.result.Value, err = replaceRefs(e.stored.Value, e.resolve)
+	e.result.Value, err = replaceRefs(e.stored.Value, func(rest string) bool { return e.isStrict || e.startsWithSetting(rest) }, e.resolve)
 	if err != nil {
 		return err
 	}
@@ -315,7 +374,11 @@ func (e *valueExpansion) run() (err error) {
 
 // resolve implements the argument of replaceRefs.
 func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ error) {
-	if e.isHyphenatedName(ref) {
+	hasBareHyphen := ref.hasDefault && !ref.rejectsEmpty
+	if hasBareHyphen && !e.isStrict && !e.startsWithSetting("${"+ref.name+"-") {
+		return "", false, e.fail("only -expand reads ${a-b} as a with the default b", "")
+	}
+	if hasBareHyphen && e.isHyphenatedName(ref) {
 		e.note(noteHyphen)
 	}
 	target, _, _ := strings.Cut(e.key, overriddenMark)
@@ -340,7 +403,15 @@ func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ erro
 	if err := e.expand(other); err != nil {
 		return "", false, err
 	}
-	return e.insert(ref, e.values[other])
+	inserted := e.values[other]
+	leavesLayer := (inserted.isSecret || inserted.isLimited) && inserted.layer != e.stored.layer
+	switch {
+	case e.unresolved[other]:
+		return "", false, e.fail("it refers to a value that cannot be expanded", ref.name)
+	case leavesLayer && !e.isStrict: // the writer of one layer must gain nothing from another
+		return "", false, e.fail("only -expand inserts a secret or -allow text of another layer", ref.name)
+	}
+	return e.insert(ref, inserted)
 }
 
 // insert is resolve for a reference whose source has been expanded.
@@ -388,21 +459,20 @@ func (x *expander) refersToOther(key string) bool {
 	})
 }
 
-// The warnings of -expand are about results that follow the rules but were probably not intended.
+// These warnings are about results that follow the rules but were probably not intended.
 // Each names the stored key that holds the reference, and no part of any value.
 
 const (
 	noteBreaksURL     = "%s puts a value into a URL that needs it percent-encoded; encode the value, or use a hex password"
-	noteNotString     = "%s refers to a setting, but -expand leaves lists, sections and other types as they are; use a string"
+	noteNotString     = "%s refers to a setting, but references in lists, sections and other types stay as they are; use a string"
 	noteHyphen        = "%s names a setting with a hyphen, but ${a-b} means a with the default b; write it as ${A_B}"
-	noteSecretChanged = "-expand changes the secret %s, although it takes in no setting; if it is a password, use one without ${"
+	noteSecretChanged = "the secret %s changes, although it takes in no setting; if it is a password, use one without ${"
 )
 
 // note adds a warning about the value, unless it has that one already.
 func (e *valueExpansion) note(format string) {
-	if !slices.Contains(e.noted, format) {
-		e.noted = append(e.noted, format)
-		e.notes = append(e.notes, fmt.Sprintf(format, truncate(e.stored.key, 100)))
+	if warning := fmt.Sprintf(format, truncate(e.stored.key, 100)); !slices.Contains(e.warnings, warning) {
+		e.warnings = append(e.warnings, warning)
 	}
 }
 
@@ -425,8 +495,7 @@ func (x *expander) noteUnexpanded(v layerValue) {
 // isHyphenatedName reports whether a reference with a default, read whole, is the name of a setting.
 func (s nameScope) isHyphenatedName(ref valueRef) bool {
 	name, _, _ := strings.Cut(ref.inner[:min(len(ref.inner), maxKeyBytes)], ":") // as in ${db-host:-x}
-	hasBareHyphen := ref.hasDefault && !ref.rejectsEmpty
-	return hasBareHyphen && s.has(envName(name))
+	return s.has(envName(name))
 }
 
 // These match the parts of a URL that follow its scheme (RFC 3986).

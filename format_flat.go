@@ -45,11 +45,10 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	switch first {
 	case '{':
 		f.object, err = parseJSONObject(text)
-		f.notes = foreignCiphertextNotes(f.values())
 	case '[':
 		f, err = parseConsulExport(ns, text)
 	default:
-		f.settings, f.notes, err = parseEnvText(whole)
+		f.settings, f.notes, err = parseEnvText(whole, maxFileValues)
 	}
 	if err != nil {
 		return f, err

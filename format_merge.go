@@ -416,7 +416,9 @@ func (v *layerValue) takeType(old typedValue) (lost string) {
 	fits := false
 	switch old.Type {
 	case "bool":
-		fits = v.Value == "true" || v.Value == "false"
+		if lower := strings.ToLower(v.Value); lower == "true" || lower == "false" {
+			v.Value, fits = lower, true
+		}
 	case "json":
 		text := jsontext.Value(v.Value)
 		isContainer := text.Kind() == '[' || text.Kind() == '{'

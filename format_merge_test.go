@@ -16,7 +16,7 @@ import (
 // layersFrom returns the layers l0, l1 and so on, as c would deliver them.
 func layersFrom(c *apiClient, all ...map[string]typedValue) (ls layers) {
 	for i, values := range all {
-		ls = append(ls, c.prepareLayer(reference{ns: fmt.Sprint("l", i)}, layer{Entries: values}).decrypt())
+		ls = append(ls, c.prepareLayer(reference{ns: fmt.Sprint("l", i)}, layer{Entries: values, ETag: `"1"`}).decrypt())
 	}
 	return ls
 }

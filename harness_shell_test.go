@@ -101,7 +101,7 @@ func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr stri
 const slowServerPattern = `write outcome unknown.*|.*; retrying for .*|.*the result may be stale.*`
 
 // benignNotes matches the notes that a successful command may print.
-var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|without -probe, .*|guessing that this is .*|` + slowServerPattern + `)\n`)
+var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|without -probe, .*|this command ignores changes, because it has no terminal .*|` + slowServerPattern + `)\n`)
 
 // errorText returns stderr without benign notes and without the usage text.
 func errorText(stderr string) string {

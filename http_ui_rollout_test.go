@@ -151,7 +151,7 @@ func TestConsoleDeletedLayer(t *testing.T) {
 	n.put(t, ns, "LEVEL", "1")
 	startRolling(t, n.addKey(t, ns, "app", ns), n, ns)
 	n.waitForRollout(t, ns, rolloutComplete, 1)
-	newShell(t, adminKey, n).wantExit(0, "", "rm -y "+ns)
+	n.deleteDespiteInstances(t, ns, "LEVEL")
 	p := b.openSignedIn(n, adminKey, "")
 	p.allowErrors("422")
 	p.waitText("Rollout failed in shop.", "#failures")
@@ -160,6 +160,49 @@ func TestConsoleDeletedLayer(t *testing.T) {
 	p.waitText("sh@", ".rollout tbody")
 	n.patch(t, "rules", `{"RULES_FOR":"shop","LEVEL":"2|3"}`)
 	p.waitText("cannot be restored: LEVEL must be", ".rollout")
+}
+
+// TestConsoleDeleteNamespaceInUse checks that a namespace cannot be deleted until its instances have stopped.
+func TestConsoleDeleteNamespaceInUse(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	n.put(t, "staging", "LEVEL", "staging")
+	p := b.openSignedIn(n, adminKey, "")
+	for i, flags := range [][]string{{"-healthy", "1s"}, {"-rolling", "-healthy", "1s"}} {
+		ns := fmt.Sprint("shop-pr-", i)
+		revision := n.put(t, ns, "LEVEL", "preview").Revision
+		svc := newShell(t, adminKey, n).startService(append(flags, "staging,"+ns, "--", "sh", "-c", noteScript)...)
+		n.waitForState(t, ns, stateRunning)
+
+		p.visit("#/" + ns)
+		p.waitKeys("LEVEL")
+		p.click("More")
+		p.click("Delete namespace…")
+		p.waitText("Cannot delete", "#dialog")
+		p.waitText("sh@", "#dialog")
+		p.waitFor(`!$('save')`)
+		p.checkView("namespace in use")
+		p.closeDialog()
+		if e := n.lastEvent(t, ns); e.Revision != revision {
+			t.Errorf("%s: got %s, want no change", flags, e.raw)
+		}
+
+		svc.stop(7)
+		eventually(t, waitTimeout, func() error {
+			if programs := n.listPrograms(t, ns); len(programs) > 0 {
+				return fmt.Errorf("got programs %+v, want none", programs)
+			}
+			return nil
+		})
+		p.click("More")
+		p.click("Delete namespace…")
+		p.confirm()
+		p.waitHash("#/")
+		if resp := n.request(t, "GET", "/api/v1/namespaces/"+ns+"?consistent", ""); resp.status != http.StatusNotFound {
+			t.Errorf("%s: got %v for the deleted namespace, want 404", flags, resp)
+		}
+		svc.checkNotes("preview")
+	}
 }
 
 // TestConsoleSilentInstance saves a change, after which the only instance of a group checks in once
@@ -845,4 +888,36 @@ func TestConsoleVariables(t *testing.T) {
 	if resp := mustDo(t, "GET", n.url+rolloutsPath, limited, ""); strings.Contains(string(resp.body), "pinned") {
 		t.Errorf("got %v, which names a hidden layer", resp)
 	}
+}
+
+// TestConsoleVariablesOfDeletedLayer checks that the other layers' values do not pass for the variables
+// while a layer is deleted. An empty layer is valid.
+func TestConsoleVariablesOfDeletedLayer(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	const base, preview = "console-layers-base", "console-layers-preview"
+	const view = "#/-/variables/" + base + "," + preview
+	n.put(t, base, "DB", "staging-db")
+	n.put(t, preview, "DB", "preview-db")
+	p := b.openSignedIn(n, adminKey, view)
+	p.allowErrors("404")
+	p.waitText("DB preview-db", "tbody")
+	n.delete(t, preview, "DB")
+	p.waitText("DB staging-db", "tbody")
+
+	waitForError := func() {
+		t.Helper()
+		p.waitText(preview+" has been deleted", "#main")
+		p.waitGone("staging-db")
+	}
+	n.deleteDespiteInstances(t, preview)
+	waitForError()
+	p.checkView("variables of a deleted layer")
+	p.visit("#/")
+	p.visit(view)
+	waitForError()
+
+	n.put(t, preview, "DB", "restored-db")
+	p.waitText("DB restored-db", "tbody")
+	p.waitGone("has been deleted")
 }

@@ -66,7 +66,11 @@ func (c *request) checkLayers(v *view, cond condition, refs references, stored [
 		}
 		rev := layer.rev
 		if rev == latestRevision {
-			rev = v.namespace(layer.ns).Revision // of its deletion, if it is deleted
+			n := v.namespace(layer.ns)
+			if n.Deleted { // the other layers may describe another environment
+				return cond.checkMissing(noNamespaceError("the layer %s has been deleted", layer.ns))
+			}
+			rev = n.Revision
 		}
 		etag = max(etag, rev)
 	}
@@ -166,8 +170,7 @@ func (v *view) mergeKeys(layers []nsRevision, from string, count int) (map[strin
 	return merged, nil
 }
 
-// variableKeys returns the key behind each variable that a layer gives an application. A deleted
-// namespace has none.
+// variableKeys returns the key behind each variable that a layer gives an application.
 func (v *view) variableKeys(layer nsRevision) (map[string]string, error) {
 	records, err := v.entriesAt(layer.ns, "", "", layer.rev)
 	if err != nil {

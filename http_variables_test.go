@@ -30,8 +30,9 @@ type layersModel struct {
 }
 
 type modelLayer struct {
-	values   map[string]string
-	revision uint64
+	values    map[string]string
+	revision  uint64
+	isDeleted bool
 }
 
 var layerNamespaces = []string{"a", "b", "c", "d"}
@@ -70,7 +71,7 @@ func (m *layersModel) apply(cmd *command) {
 			values[ch.Key] = *ch.Value
 		}
 	}
-	state[cmd.NS] = modelLayer{values, m.revision() + 1}
+	state[cmd.NS] = modelLayer{values, m.revision() + 1, cmd.Op == opDrop}
 	m.states = append(m.states, state)
 }
 
@@ -115,7 +116,7 @@ func (m *layersModel) merge(refs references) (items []variableItem, etag string)
 	for _, ref := range refs {
 		layer := m.states[m.revision()][ref.ns]
 		if pin, err := strconv.ParseUint(ref.when, 10, 64); err == nil {
-			layer = modelLayer{m.states[pin][ref.ns].values, pin}
+			layer = modelLayer{values: m.states[pin][ref.ns].values, revision: pin}
 		}
 		highest = max(highest, layer.revision)
 		for key, value := range layer.values {
@@ -131,6 +132,19 @@ func (m *layersModel) merge(refs references) (items []variableItem, etag string)
 		items = append(items, byName[name])
 	}
 	return items, fmt.Sprintf(`"%d"`, highest)
+}
+
+// checkDeleted reports whether a layer that is not pinned has been deleted, and then expects a 404.
+func (m *layersModel) checkDeleted(refs references, response func() *httpResponse) bool {
+	m.t.Helper()
+	isDeleted := func(ref reference) bool { return !ref.isPast() && m.states[m.revision()][ref.ns].isDeleted }
+	if !slices.ContainsFunc(refs, isDeleted) {
+		return false
+	}
+	if resp := response(); resp.status != http.StatusNotFound {
+		m.t.Fatalf("%s with a deleted layer: got %v, want 404", refs, resp)
+	}
+	return true
 }
 
 // checkPages compares the pages that start with resp, a response to path, with the model.
@@ -166,7 +180,12 @@ func (m *layersModel) playWatch() {
 	refs := m.randomLayers()
 	path := fmt.Sprintf("/api/v1/variables?layers=%s&limit=%d", refs, 1+m.rng.IntN(8))
 	m.server.node.readIndex.freshAsOf.Store(new(time.Now()))
-	m.checkPages(refs, path, serveGet(m.t, m.server, path))
+	first := serveGet(m.t, m.server, path)
+	if m.checkDeleted(refs, func() *httpResponse { return first }) {
+		m.apply(m.randomCommand())
+		return
+	}
+	m.checkPages(refs, path, first)
 
 	items, etag := m.merge(refs)
 	poll := startRequest(m.server, path+"&wait=1m", "If-None-Match", etag)
@@ -177,6 +196,9 @@ func (m *layersModel) playWatch() {
 		}
 		m.apply(m.randomCommand())
 		synctest.Wait()
+		if m.checkDeleted(refs, poll.response) {
+			return
+		}
 		newItems, newETag := m.merge(refs)
 		if newETag == etag && !cmp.Equal(items, newItems) {
 			m.t.Fatalf("%s: the result has changed, but its ETag is still %s", path, etag)

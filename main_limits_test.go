@@ -91,10 +91,10 @@ func wantLinearEnvParsing(t *testing.T, file []byte) {
 	t.Helper()
 	var whole, pieces time.Duration
 	for range 5 { // the garbage collector can charge one run for other tests
-		whole = threadTime(func() { parseEnvFile(file) })
+		whole = threadTime(func() { parseEnvFile(file, maxFileValues) })
 		pieces = threadTime(func() {
 			for piece := range slices.Chunk(file, len(file)/256) {
-				parseEnvFile(piece)
+				parseEnvFile(piece, maxFileValues)
 			}
 		})
 		if whole < 10*pieces {
@@ -120,7 +120,7 @@ func TestEnvFileLinearTime(t *testing.T) {
 	} {
 		file := []byte(strings.Repeat(part, 1<<17))
 		wantLinearEnvParsing(t, file)
-		settings, notes, err := parseEnvFile(file)
+		settings, notes, err := parseEnvFile(file, maxFileValues)
 		hasLongError := err != nil && len(asProblem(err).detail) > 10_000
 		if len(settings) > 2 || len(notes) > 51 || hasLongError {
 			t.Errorf("%q: got %d settings, %d notes, error %.100v; want bounded output", part, len(settings), len(notes), err)

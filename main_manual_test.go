@@ -356,7 +356,16 @@ func TestMigrationGuide(t *testing.T) {
 			kind, _, _ = strings.Cut(kind, " ")
 			output = "OUTPUT=" + kind + "\n"
 		}
-		run(output + strings.Replace(line, "confman set web", "confman set "+ns, 1))
+		command := output + strings.Replace(line, "confman set web", "confman set "+ns, 1)
+		encryptsAll := strings.HasSuffix(line, "-secret")
+		if !encryptsAll {
+			const advice = " -secret=DB_PASSWORD"
+			if out, err := try(command); err == nil || !bytes.Contains(out, []byte(advice)) {
+				t.Errorf("%s: got %v, want a failure that suggests%s\n%s", line, err, advice, out)
+			}
+			command += advice
+		}
+		run(command)
 		values := map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"}
 		if output != "" {
 			values["keystore.jks_BASE64"] = "/u3+7QAAAAI="
@@ -366,7 +375,7 @@ func TestMigrationGuide(t *testing.T) {
 				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
 			}
 			encrypted := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
-			if encrypted != strings.HasSuffix(line, "-secret") {
+			if encrypted != (encryptsAll || key == "DB_PASSWORD") {
 				t.Errorf("%s: %s encrypted = %v, want %v", line, key, encrypted, !encrypted)
 			}
 		}

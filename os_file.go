@@ -22,9 +22,10 @@ import (
 // fileOptions select how a file is replaced. The zero value suits a file that the user named: it
 // follows symbolic links, and keeps the owner and permissions of an existing file.
 type fileOptions struct {
-	mode    fs.FileMode // of a new file; 0 means 0600
-	private bool        // take nothing from what is at the path now, not even a symbolic link
-	ext     string      // the extension of the staged file, for a tool that goes by it
+	mode     fs.FileMode // of a new file; 0 means 0600
+	private  bool        // take nothing from what is at the path now, not even a symbolic link
+	withheld fs.FileMode // permissions of an existing file that are not kept
+	ext      string      // the extension of the staged file, for a tool that goes by it
 }
 
 // replace atomically and durably replaces a file with what write produces. If write fails, the
@@ -88,6 +89,9 @@ func stageFile(name string, opts fileOptions, write func(*os.File) error) (*stag
 		err = f.wrap(copyPermissions(out, f.path, old))
 	} else if opts.mode != 0 {
 		err = f.wrap(out.Chmod(opts.mode))
+	}
+	if err == nil && old != nil && opts.withheld != 0 {
+		err = f.wrap(out.Chmod(old.Mode() &^ opts.withheld))
 	}
 	if err == nil {
 		err = write(out)
@@ -230,6 +234,23 @@ func othersMay(path string, permissions fs.FileMode) bool {
 		return false
 	}
 	return info.Mode()&permissions != 0
+}
+
+// isPublicFile reports whether every user can read a regular file, and search each directory above it.
+func isPublicFile(name string) bool {
+	const othersSearch = 0o001
+	info, err := os.Stat(name)
+	if err != nil || isStream(name, info) || !othersMay(name, othersRead) {
+		return false
+	}
+	path, _ := filepath.Abs(resolveSymlinks(name))
+	path = resolveSymlinks(path) // the working directory may have links too
+	for parent := filepath.Dir(path); parent != path; path, parent = parent, filepath.Dir(parent) {
+		if info, err := os.Stat(parent); err == nil && info.Mode()&othersSearch == 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // createPrivate creates or truncates a file. Only the owner can read a new one.

@@ -294,11 +294,6 @@ type reloader struct {
 
 // noteStart records that a child starts with ls, and is given the startup time to get ready.
 func (r *reloader) noteStart(ls layers, startup time.Duration) {
-	for i, l := range r.started {
-		if l.isDeleted() && ls[i].isDeleted() { // the first start has had the layer's own note
-			warnf("%s", deletedLayerNote(l.ns))
-		}
-	}
 	r.started = ls
 	r.stale = nil
 	r.readyAt = time.Now().Add(startup)

@@ -359,7 +359,7 @@ func (r *reaper) warnAboutSurvivors() {
 	for pid, name := range current {
 		if _, isKnown := r.detached[pid]; !isKnown {
 			r.notices.add("%s (PID %d) has survived the restart, because it has its own session; "+
-				"if it is the server, stop it, and have your script start it with exec", sanitize(name), pid)
+				"if it is the server, stop it, and have your script start it with exec", name, pid)
 		}
 	}
 	r.detached = current

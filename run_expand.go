@@ -1,4 +1,4 @@
-// This file applies -expand to layers, for run, sync, export and get. The layers and the cache always
+// This file resolves references in layers, for run, sync, export and get. The layers and the cache always
 // hold the values as stored, and only what is merged from them is expanded. The references
 // themselves are in format_expand.go.
 
@@ -8,18 +8,41 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
 
 func registerExpand(f *flag.FlagSet, expand *bool) {
-	f.BoolVar(expand, "expand", false, "replace ${NAME} in values with the setting that has that variable name")
+	f.BoolVar(expand, "expand", false, "replace every ${NAME} in values with the setting that has that variable name, or fail")
 }
 
-// alone returns one layer without -expand, because its references may lead to other layers.
+// alone returns one layer with its values as stored, because its references may lead to other layers.
 func (l layer) alone() layers {
-	l.delivery.expand = false
+	l.delivery.expand, l.delivery.asStored = false, true
 	return layers{l}
+}
+
+// resolvesVariables reports whether the references in variables are replaced. Without -expand, an old cache
+// that lacks the types is exempt, and the work is skipped unless a value has a ${.
+func (ls layers) resolvesVariables() bool {
+	d := ls[0].delivery
+	if d.expand || d.asStored || slices.ContainsFunc(ls, layer.isOldCache) {
+		return d.expand
+	}
+	for _, l := range ls {
+		for _, text := range l.decrypted {
+			if strings.Contains(text, "${") {
+				return true
+			}
+		}
+		for _, v := range l.keys {
+			if d.dotnet && strings.Contains(v.Value, "${") {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // A mergeFunc merges layers in one way: as variables, or as some kind of file.
@@ -86,8 +109,9 @@ func (ls layers) newExpander(m *merger, merge mergeFunc) *expander {
 }
 
 // expand replaces the references in m, which is the result of merge, and adds to its notes.
-func (ls layers) expand(m *merger, merge mergeFunc, asVariables bool) error {
+func (ls layers) expand(m *merger, merge mergeFunc, asVariables, isStrict bool) error {
 	x := ls.newExpander(m, merge)
+	x.isStrict = isStrict
 	if asVariables {
 		x.maxValue = maxVariableSize
 	}
@@ -112,8 +136,11 @@ func (x *expander) expandInto(m *merger) error {
 
 // expandEnv replaces the references in the variables of o.
 func (ls layers) expandEnv(o *output) error {
+	if !ls[0].delivery.expand {
+		ls = ls.involvedInReferences()
+	}
 	m, _ := ls.mergeVariables()
-	if err := ls.expand(m, layers.mergeVariables, !ls[0].delivery.filesOnly); err != nil {
+	if err := ls.expand(m, layers.mergeVariables, !ls[0].delivery.filesOnly, ls[0].delivery.expand); err != nil {
 		return err
 	}
 	o.notes = append(o.notes, m.notes...)
@@ -127,7 +154,50 @@ func (ls layers) expandEnv(o *output) error {
 	return nil
 }
 
-// secretStrings returns the merged values that are secret, and of a kind that -expand can change.
+// involvedInReferences returns the layers without most variables that neither have a reference nor are the
+// target of one. Indexing those would slow every start.
+func (ls layers) involvedInReferences() layers {
+	isInvolved := map[string]bool{} // by spellingClass
+	note := func(name, value string) {
+		if strings.Contains(value, "${") {
+			isInvolved[spellingClass(name)] = true
+			for _, match := range referenceName.FindAllStringSubmatch(value, -1) {
+				isInvolved[spellingClass(match[1])] = true
+			}
+		}
+	}
+	for _, l := range ls {
+		for name, value := range l.decrypted {
+			note(name, value)
+		}
+		for key, v := range l.keys {
+			note(key, v.Value)
+		}
+	}
+
+	ls = slices.Clone(ls)
+	for i, l := range ls {
+		ls[i].decrypted, ls[i].Entries = map[string]string{}, map[string]typedValue{}
+		for name, value := range l.decrypted {
+			if isInvolved[spellingClass(name)] {
+				ls[i].decrypted[name] = value
+			}
+		}
+		for key, v := range l.Entries {
+			if isInvolved[spellingClass(key)] || l.delivery.hasOwnFile(key) {
+				ls[i].Entries[key] = v
+			}
+		}
+	}
+	return ls
+}
+
+var referenceName = regexp.MustCompile(`\$\{(\w+)`)
+
+// spellingClass returns what all names by which a reference can find a key have in common.
+func spellingClass(name string) string { return strings.ReplaceAll(envName(name), "_", "") }
+
+// secretStrings returns the merged values that are secret, and of a kind that references can change.
 func (m *merger) secretStrings() (secrets []string) {
 	for _, v := range m.values {
 		if v.isSecret && v.Type == "string" && !v.isField {
@@ -137,8 +207,8 @@ func (m *merger) secretStrings() (secrets []string) {
 	return secrets
 }
 
-// assignmentNotes warns about each variable that a command assigns with "env" after -expand has
-// substituted it into a value that the command does not assign.
+// assignmentNotes warns about each variable that a command assigns with "env" after a reference has
+// put it into a value that the command does not assign.
 func (ls layers) assignmentNotes(command []string) (notes []string) {
 	assigned := assignedVariables(command)
 	if assigned == nil {
@@ -155,7 +225,7 @@ func (ls layers) assignmentNotes(command []string) (notes []string) {
 		}
 		if targets != nil {
 			slices.Sort(targets)
-			const format = `"env" sets %s after -expand has substituted it; override these too: %s`
+			const format = `"env" sets %s after references to it have been resolved; override these too: %s`
 			notes = append(notes, fmt.Sprintf(format, name, joinKeys(slices.Compact(targets))))
 		}
 	}
@@ -177,17 +247,14 @@ func (ls layers) referringKeys(merge mergeFunc) (keys []string) {
 	return keys
 }
 
-// missingExpandNotes suggests -expand if the delivery lacks it, and values refer to other settings.
+// missingExpandNotes suggests -expand if the values of a JSON, YAML, TOML or properties file refer to other
+// settings. Those stay by default, because frameworks such as Spring resolve them.
 func (ls layers) missingExpandNotes() []string {
 	d := ls[0].delivery
-	if d.expand || slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
+	if d.expand || slices.ContainsFunc(ls, layer.isOldCache) || !slices.ContainsFunc(d.files, managedFile.isDocument) {
 		return nil
 	}
-	keys := ls.referringKeys(layers.mergeVariables)
-	if d.dotnet || slices.ContainsFunc(d.files, managedFile.isDocument) {
-		keys = append(keys, ls.referringKeys(mergeByKey(d.dotnet, everyKey))...)
-	}
-	return suggestExpand(keys)
+	return suggestExpand(ls.referringKeys(mergeByKey(d.dotnet, everyKey)))
 }
 
 // suggestExpand returns the note about a result of referringKeys, if that is not empty.

@@ -1,9 +1,11 @@
-// Tests of -expand across layers, and in a running service. See also testdata/script/expand.txtar.
+// Tests of references across layers, and in a running service. See also testdata/script/expand.txtar.
 
 package main
 
 import (
 	"fmt"
+	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -197,6 +199,122 @@ func TestExpandReasons(t *testing.T) {
 	}
 }
 
+// defaultLayers is expandingLayers without -expand. A value that starts with ! is a secret.
+func defaultLayers(c *apiClient, text string) (ls layers) {
+	decrypt := func(v typedValue) typedValue { return typedValue{strings.TrimPrefix(v.Value, secretHeader), v.Type} }
+	for i, l := range strings.Split(strings.ReplaceAll(text, "= !", "= "+secretHeader), " | ") {
+		entries := typedValues(strings.Split(l, "; ")...)
+		ls = append(ls, c.prepareLayer(reference{ns: fmt.Sprint("l", i)}, layer{Entries: entries}).decryptWith(decrypt))
+	}
+	return ls
+}
+
+// TestReferencesByDefault checks what resolves without -expand, and that nothing fails.
+func TestReferencesByDefault(t *testing.T) {
+	t.Parallel()
+	large := strings.Repeat("x", maxVariableSize/2)
+	for _, tc := range []struct {
+		layers, allow string // allow is for the second layer
+		want          string // U
+		warns         bool
+	}{
+		{layers: "U = ${A}; A = 1", want: "1"},
+		{layers: "U = ${A}:${P:-80} | A = 1", want: "1:80"},
+		{layers: "U = ${A}; A = ${B}; B = 2", want: "2"},
+		{layers: "U = a | U = ${U} b", want: "a b"},
+		{layers: "U = ${DB_HOST} ${_9A}; Db/Host = dev; 9a = 2; X = 1 | Db/Host = prod", want: "prod 2"},
+		{layers: "U = ${U:-3000}", want: "3000"},
+		{layers: "U = ${A-x} ${a.b} ${A:b} $A; A = 1", want: "1 ${a.b} ${A:b} $A"},
+
+		// A value that names no setting may be a password or a template.
+		{layers: "U = ${NO}", want: "${NO}"},
+		{layers: "U = a${b:-c}", want: "a${b:-c}"},
+		{layers: "U = ${A}; A = ${NO}", want: "${NO}"},
+		{layers: "U = ${pool-size}; pool = 1", want: "${pool-size}"},
+		{layers: "U = $${NO}", want: "$${NO}"},
+		{layers: "U = $${A} $${NO} ${A}; A = 1", want: "${A} $${NO} 1"},
+
+		// One that does not resolve wholly stays.
+		{layers: "U = ${A}${NO}; A = 1", want: "${A}${NO}", warns: true},
+		{layers: "U = ${A}/${pool-size}; A = 1", want: "${A}/${pool-size}", warns: true},
+		{layers: "U = ${A}/${pool-size}; A = 1; pool = 2", want: "${A}/${pool-size}", warns: true},
+		{layers: "U = <${B}>; B = ${A}${NO}; A = 1", want: "<${B}>", warns: true},
+		{layers: "U = ${A}; A = ${U}", want: "${A}", warns: true},
+		{layers: "U = ${U}:/bin", want: "${U}:/bin", warns: true},
+		{layers: "U = ${A:?}; A = ", want: "${A:?}", warns: true},
+		{layers: "U = ${A}${A}${A}; A = " + large, want: "${A}${A}${A}", warns: true},
+		{layers: "U = ${A}${A}; A = " + large, want: "${A}${A}", warns: true}, // too large only with its name
+
+		// Neither a secret nor limited text leaves its layer.
+		{layers: "U = <${S}>; S = !s", want: "<s>"},
+		{layers: "A = 1 | U = !${A}", want: "1"},
+		{layers: "S = !s | U = ${S}", want: "${S}", warns: true},
+		{layers: "U = ${S} | S = !s", want: "${S}", warns: true},
+		{layers: "S = !s; T = <${S}> | U = ${T}", want: "${T}", warns: true},
+		{layers: "U = !s | U = <${U}>", want: "<${U}>", warns: true},
+		{layers: "S = !s | U = ${S:-x}", want: "${S:-x}", warns: true},
+		{layers: "U = ${T} | T = t", allow: "T", want: "${T}", warns: true},
+		{layers: "A = 1 | U = ${A}", allow: "U", want: "${A}"},
+	} {
+		for name, c := range map[string]*apiClient{"variables": {}, "dotnet": {delivery: delivery{dotnet: true}}} {
+			if tc.allow != "" {
+				c.limits = layerLimits{"l1": {tc.allow}}
+			}
+			ls := defaultLayers(c, tc.layers)
+			got, warnings := ls.commandEnv()["U"], ls.warnings()
+			if err := ls.validate(); err != nil || got != tc.want || (warnings != nil) != tc.warns {
+				t.Errorf("%.80s as %s: got %.80q, %v, %q; want %q", tc.layers, name, got, err, warnings, tc.want)
+			}
+		}
+	}
+
+	// A key with a file of its own can be inserted, with its own references resolved.
+	if got := defaultLayers(clientWithFiles("F=f"), "U = <${F}>; F = ${A}; A = 1").commandEnv()["U"]; got != "<1>" {
+		t.Errorf("got %q, want the expanded value of the file", got)
+	}
+
+	// Of the files, only .env is resolved. A framework may resolve the others.
+	for path, want := range map[string]string{"a.env": "U=1\n", "a.yml": "U: ${A}\n", "U=a": "${A}"} {
+		if got, err := defaultLayers(clientWithFiles(path), "U = ${A}; A = 1").render(); err != nil || !strings.HasSuffix(string(got[0]), want) {
+			t.Errorf("%s: got %q, %v; want %q", path, got, err, want)
+		}
+	}
+}
+
+// TestPasswordsSurviveRun checks that generated passwords reach the application unchanged, unless they
+// name a setting.
+func TestPasswordsSurviveRun(t *testing.T) {
+	t.Parallel()
+	rng := seededRand(t)
+	pieces := []string{"$", "{", "}", "${", "$${", "$$", "a", "B", "x9", "_", "-", ":-", ":?", "?", ":", "#", "HOST"}
+	passwords := map[string]string{}
+	for len(passwords) < 1000 {
+		password := ""
+		for range 3 + rng.IntN(10) {
+			password += pieces[rng.IntN(len(pieces))]
+		}
+		hasAll := strings.Contains(password, "$") && strings.Contains(password, "{") && strings.Contains(password, "}")
+		if hasAll && !regexp.MustCompile(`\$\{HOST(\}|:?[-?])`).MatchString(password) {
+			passwords[fmt.Sprint("PASSWORD_", len(passwords))] = password
+		}
+	}
+
+	n, ns := sharedNode(t), "passwords-survive"
+	s := newShell(t, adminKey, n)
+	n.patch(t, ns, fmt.Sprintf(`{"HOST":"db","URL":"//${HOST}/",%q:%q}`, recipientsKey, s.newAgeKey("key")))
+	file, _ := formatEnvFile(passwords, false)
+	selected := "-secret=" + strings.Join(slices.Sorted(maps.Keys(passwords))[:100], ",")
+	s.okWithStderr("", file, "set", "-y", ns, selected)
+
+	passwords["URL"] = "//db/"
+	env := strings.Split(s.mustRun("run", "-once", ns, "--", "env"), "\n")
+	for name, want := range passwords {
+		if !slices.Contains(env, name+"="+want) {
+			t.Errorf("%s=%s has not reached the application", name, want)
+		}
+	}
+}
+
 // TestExpandOlderCache checks that a cache without types is not expanded by guesswork.
 func TestExpandOlderCache(t *testing.T) {
 	t.Parallel()
@@ -204,6 +322,10 @@ func TestExpandOlderCache(t *testing.T) {
 	ls := layers{c.prepareLayer(reference{ns: "web"}, layer{Values: map[string]string{"U": "${A}", "A": "1"}}).decrypt()}
 	if err := ls.validate(); err == nil || !strings.Contains(err.Error(), "older version") {
 		t.Errorf("got %v, want a refusal", err)
+	}
+	ls[0].delivery.expand = false
+	if got := ls.commandEnv()["U"]; ls.validate() != nil || got != "${A}" {
+		t.Errorf("without -expand: got %q, %v; want the stored value", got, ls.validate())
 	}
 }
 
@@ -237,7 +359,8 @@ func TestRunSuggestsExpandOnce(t *testing.T) {
 	n, ns := sharedNode(t), "suggest-expand"
 	n.put(t, ns, "A", "1")
 	n.put(t, ns, "LEVEL", "1")
-	svc := newShell(t, adminKey, n).startService("-healthy", "0s", ns, "--", "sh", "-c", noteScript)
+	script := strings.Replace(noteScript, `"$LEVEL"`, `$(sed -n 's/LEVEL=//p' a.properties)`, 1)
+	svc := newShell(t, adminKey, n).startService("-healthy", "0s", "-file", "a.properties", ns, "--", "sh", "-c", script)
 	svc.waitForNote("1")
 	for _, level := range []string{"${A}", "${A}2"} {
 		n.put(t, ns, "LEVEL", level)

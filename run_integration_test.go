@@ -193,7 +193,7 @@ func TestRunKillsDescendants(t *testing.T) {
 		})
 	}
 
-	svc = s.startService("-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
+	svc = s.startService("-healthy", "10s", "-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
 	svc.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
 	svc.waitForNote("2")
@@ -267,7 +267,7 @@ func TestRunDeadConnection(t *testing.T) {
 	var services []*service
 	for _, left := range []int{0, 50} {
 		r := newRelay(t, c.nodes[0])
-		svc := newShell(t, adminKey, &node{url: r.url}).startService(ns, "--", "sh", "-c", noteScript)
+		svc := newShell(t, adminKey, &node{url: r.url}).startService("-healthy", "10s", ns, "--", "sh", "-c", noteScript)
 		svc.waitForNote("1")
 		services = append(services, svc)
 		r.stallAfter(left)
@@ -286,7 +286,7 @@ func TestRunTerminal(t *testing.T) {
 	n, ns := c.nodes[0], "run-terminal"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
-	svc, keyboard := s.startOnTerminal("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
+	svc, keyboard := s.startOnTerminal("-healthy", "10s", "-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
 	svc.waitForNote("1")
 	keyboard.WriteString("\x03")
 	svc.waitForNote("key")
@@ -370,7 +370,7 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 					}
 					c.nodes[0].waitForState(t, ns, stateNextStart) // it may be slow to take the terminal
 					c.nodes[0].put(t, ns, "LEVEL", "2")
-					s.waitForCache(ns, `"LEVEL":"2"`)
+					s.waitForCache(ns, cachedLevel("2"))
 					time.Sleep(2 * time.Second) // outlasts the supervisor's one-second debounce
 				}
 				stages, prompts := test.stages, 2
@@ -408,6 +408,9 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 		})
 	}
 }
+
+// cachedLevel returns the text by which a cache file holds a value of LEVEL.
+func cachedLevel(value string) string { return `"LEVEL":{"value":"` + value + `"` }
 
 // waitForCache waits until a cache file of the namespace contains text.
 func (s *shell) waitForCache(ns, text string) {
@@ -481,113 +484,74 @@ while 1: time.sleep(1)'`
 	}
 }
 
-// TestRunGuess checks that, without a flag, a change restarts a service but not a job, and
-// that the warning names the flags that override the guess.
-func TestRunGuess(t *testing.T) {
+// TestRunWithoutMode checks that, without a mode flag, a change restarts a command only if all its
+// standard streams are a terminal.
+func TestRunWithoutMode(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
-	s := newShell(t, adminKey, c.nodes...)
-	// The child records $LEVEL, and exits when the file "gone" appears.
-	const program = `trap 'exit 7' TERM; echo "$LEVEL" >>notes; exec 3<&0; head -n 1 <&3 >/dev/null &
-		until [ -e gone ]; do sleep 0.1; done; echo end >>notes; exit 3`
-	open := func(t *testing.T, name string, flags int) *os.File {
-		f, err := os.OpenFile(filepath.Join(t.TempDir(), name), flags|os.O_RDWR|os.O_CREATE, 0o600)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { f.Close() })
-		return f
-	}
-	// channel returns both ends of a pipe, or of a socket pair such as Node.js gives its children.
-	channel := func(t *testing.T, isSocket bool) (in, out *os.File) {
-		fds := make([]int, 2)
-		err := syscall.Pipe2(fds, syscall.O_CLOEXEC)
-		if isSocket {
-			var pair [2]int
-			pair, err = syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-			fds = pair[:]
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		in, out = os.NewFile(uintptr(fds[0]), "in"), os.NewFile(uintptr(fds[1]), "out")
-		t.Cleanup(func() { in.Close(); out.Close() })
-		return in, out
-	}
-
+	// The job prints two lines, and waits for the file "gone" between them.
+	const job = `echo "begin $LEVEL"; note "start $LEVEL"; until [ -e gone ]; do sleep 0.1; done; echo "end $LEVEL"`
+	const oneRun = "begin 1\nend 1\n"
 	for i, test := range []struct {
 		name   string
-		flags  []string
-		setUp  func(t *testing.T, cmd *exec.Cmd)
-		reason string // why it is a job; empty for a service
+		flags  string
+		line   string // typed into the shell
+		reason string // why a change does not restart it, if it does not
+		dump   string // what the file of that name holds in the end
 	}{
-		{"nothing", nil, func(*testing.T, *exec.Cmd) {}, ""},
-		{"a log", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "log", os.O_APPEND) }, ""},
-		{"an idle pipe, as under supervisord", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdin, _ = channel(t, false) }, ""},
-		{"a socket without input", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdin, _ = channel(t, true) }, ""},
-		{"a pipe that is closed", nil, func(t *testing.T, cmd *exec.Cmd) {
-			in, out := channel(t, false)
-			cmd.Stdin = in
-			out.Close()
-		}, ""},
-		{"a socket that is closed", nil, func(t *testing.T, cmd *exec.Cmd) {
-			in, out := channel(t, true)
-			cmd.Stdin = in
-			out.Close()
-		}, ""},
-		{"a file", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "dump", 0) }, "writes to a file"},
-		{"input from a file", nil, func(t *testing.T, cmd *exec.Cmd) {
-			f := open(t, "input", 0)
-			f.WriteString("1\n2\n")
-			f.Seek(0, io.SeekStart)
-			cmd.Stdin = f
-		}, "reads a file"},
-		{"a pipe with input", nil, func(t *testing.T, cmd *exec.Cmd) {
-			in, out := channel(t, false)
-			cmd.Stdin = in
-			out.WriteString("1\n")
-		}, "reads its input"},
-		{"a socket with input", nil, func(t *testing.T, cmd *exec.Cmd) {
-			in, out := channel(t, true)
-			cmd.Stdin = in
-			out.WriteString("1\n")
-		}, "reads its input"},
-		{"-splay", []string{"-splay", "0s"}, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "dump", 0) }, ""},
+		{name: "a terminal", line: `$RUN sh job`},
+		{name: "redirected input", line: `$RUN sh job </dev/null`, reason: "has redirected input"},
+		{name: "input from a pipe", line: `echo 1 | $RUN sh job`, reason: "has redirected input"},
+		{name: "a dump through gzip", line: `$RUN sh job | gzip >dump.gz; gunzip dump.gz`, reason: reasonUnattended, dump: oneRun},
+		{name: "a dump into a file", line: `$RUN sh job >dump`, reason: reasonUnattended, dump: oneRun},
+		{name: "a log", line: `$RUN sh job >>dump`, reason: reasonUnattended, dump: oneRun},
+		{name: "CI", line: `CI=true $RUN sh job`, reason: reasonUnattended},
+		{name: "cron", line: `: | setsid -w $RUN sh job 2> >(cat >&2) | cat >dump`, reason: reasonUnattended, dump: oneRun},
+		{name: "a mode", flags: "-splay 0s", line: `$RUN sh job </dev/null >dump`, dump: "begin 1\nbegin 2\nend 2\n"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			ns := fmt.Sprint("run-guess-", i)
-			c.nodes[0].put(t, ns, "LEVEL", "1")
-			s := *s
-			s.tb = t
-			svc := s.prepareService(append(test.flags, ns, "--", "sh", "-c", program)...)
-			test.setUp(t, svc.cmd)
-			svc.start()
-			svc.waitForNote("1")
-			if test.reason != "" { // it may not have read its input yet
-				c.nodes[0].waitForState(t, ns, stateNextStart)
+			n, ns := c.nodes[0], fmt.Sprint("run-without-mode-", i)
+			n.put(t, ns, "LEVEL", "1")
+			term := newShell(t, adminKey, n).newTerminalSession(fmt.Sprintf("confman run %s %s --", test.flags, ns))
+			writeFile(t, filepath.Join(term.dir, "job"), job)
+			waitForOutput := func(want string) {
+				t.Helper()
+				eventually(t, waitTimeout, func() error {
+					if !strings.Contains(term.output(), want) {
+						return fmt.Errorf("the terminal does not show %q", want)
+					}
+					return nil
+				})
 			}
-			if test.reason != "" {
-				svc.waitForStderr("a job that ignores changes, because it " + test.reason)
-			}
-			c.nodes[0].put(t, ns, "LEVEL", "2")
+			term.waitForNote("prompt 0")
+			term.typeKeys(test.line + "; note exit $?\n")
+			term.waitForNote("start 1")
+
+			wantStarts := 1
 			if test.reason == "" {
-				svc.waitForNote("2")
-				if hinted := strings.Contains(svc.errorOutput(), "restarting the application; "+modeHint); hinted != (test.flags == nil) {
-					t.Errorf("got stderr %q, want a hint about -once exactly if no flag is given", svc.errorOutput())
+				wantStarts = 2
+				n.put(t, ns, "LEVEL", "2")
+				term.waitForNote("start 2")
+			} else {
+				waitForOutput("ignores changes, because it " + test.reason)
+				if p := n.waitForState(t, ns, stateNextStart); p.isUnattended() != (test.reason == reasonUnattended) {
+					t.Errorf("got the report %+v for a command that %s", p, test.reason)
 				}
-				if strings.Count(svc.errorOutput(), "guessing") > 1 {
-					t.Errorf("got stderr %q, want no second guess after a restart", svc.errorOutput())
-				}
-				svc.stop(7)
-				return
+				n.put(t, ns, "LEVEL", "2")
+				waitForOutput("will not be restarted")
 			}
-			svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the application %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.reason))
-			svc.waitForStderr("will not be restarted; " + modeHint)
-			writeFile(t, filepath.Join(svc.cmd.Dir, "gone"), "")
-			svc.waitForExit(3)
-			if notes := strings.Join(svc.readNotes(), " "); notes != "1 end" {
-				t.Errorf("got notes %q, want 1 end", notes)
+			writeFile(t, filepath.Join(term.dir, "gone"), "")
+			term.waitForNote("exit 0")
+
+			if notes := strings.Join(term.readNotes(), " "); strings.Count(notes, "start") != wantStarts {
+				t.Errorf("got notes %q, want %d starts", notes, wantStarts)
+			}
+			if got, _ := os.ReadFile(filepath.Join(term.dir, "dump")); string(got) != test.dump {
+				t.Errorf("got the dump %q, want %q", got, test.dump)
+			}
+			if strings.Contains(term.output(), modeHint) != (test.reason == reasonUnattended) {
+				t.Error("want a hint about the mode flags exactly if the command is unattended")
 			}
 		})
 	}
@@ -600,7 +564,7 @@ func TestWaitRevert(t *testing.T) {
 	t.Parallel()
 	c, ns := sharedCluster(t), "wait-revert"
 	s := newShell(t, adminKey, c.nodes...)
-	c.nodes[0].put(t, ns, "DB_POOL", "10")
+	first := c.nodes[0].put(t, ns, "DB_POOL", "10").Revision
 
 	var replicas []*service
 	for i, name := range []string{"one", "two", "three"} {
@@ -614,7 +578,7 @@ sleep 600 & wait`
 			t.Fatal(err)
 		}
 		client := newShell(t, adminKey, c.nodes[i])
-		replicas = append(replicas, client.startService(ns, "--", script))
+		replicas = append(replicas, client.startService("-healthy", "10s", ns, "--", script))
 	}
 	term := s.newTerminalSession("confman run " + ns)
 	term.typeKeys("$RUN bash --norc\n")
@@ -628,7 +592,7 @@ sleep 600 & wait`
 		return ""
 	}
 	eventually(t, waitTimeout, func() error { // a slow node is omitted from the list
-		_, preview := s.runInTerminal(decline, "rm", ns)
+		_, preview := s.runInTerminal(decline, "undo", ns, fmt.Sprint(first))
 		if !regexp.MustCompile(`restarts: one@\S+, three@\S+, two@\S+; at next start: bash@`).MatchString(preview) {
 			return fmt.Errorf("on a terminal: got %q, want a preview of the restarts", preview)
 		}
@@ -675,27 +639,46 @@ func TestRunForwardsSignals(t *testing.T) {
 	svc.waitForExit(-1) // killed by the child's signal
 }
 
-// TestRunGuessFailedJob checks that a job which reads its input and fails immediately is not run
-// again with the previous settings.
-func TestRunGuessFailedJob(t *testing.T) {
+// TestRunFailedJobWithoutMode checks that a job which fails immediately is not run again with the
+// previous settings.
+func TestRunFailedJobWithoutMode(t *testing.T) {
 	t.Parallel()
-	c, ns := sharedCluster(t), "run-guess-failed"
-	c.nodes[0].put(t, ns, "LEVEL", "1")
-	const program = `echo "$LEVEL" >>notes; [ "$LEVEL" = 2 ] && read line && exit 3
-		[ -e started ] && exit 4; touch started; echo idle >>notes; exec sleep 600`
-	svc := newShell(t, adminKey, c.nodes...).prepareService(ns, "--", "sh", "-c", program)
-	name := filepath.Join(t.TempDir(), "input")
-	writeFile(t, name, "line\n")
-	input, err := os.Open(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer input.Close()
-	svc.cmd.Stdin = input
-	svc.start()
-	svc.waitForNote("idle")
-	c.nodes[0].put(t, ns, "LEVEL", "2")
-	svc.waitForExit(3)
+	n := sharedNode(t)
+
+	t.Run("unattended", func(t *testing.T) {
+		t.Parallel()
+		const ns = "run-failed-unattended"
+		n.put(t, ns, "LEVEL", "1")
+		s := newShell(t, adminKey, n)
+		job := []string{ns, "--", "sh", "-c", noteScript}
+		service := append([]string{"-healthy", "1s"}, job...)
+		svc := s.startService(service...) // leaves its settings in the cache
+		n.waitForState(t, ns, stateRunning)
+		svc.stop(7)
+
+		n.put(t, ns, "LEVEL", "bad")
+		svc = s.startService(job...)
+		svc.waitForNote("bad")
+		defer time.AfterFunc(waitTimeout, svc.killChild).Stop()
+		svc.waitForExit(3)
+		svc.checkNotes("bad")
+		s.startService(service...).checkNotes("bad", "1")
+	})
+
+	// It becomes interactive after a restart, and fails before the supervisor's periodic check.
+	t.Run("interactive", func(t *testing.T) {
+		t.Parallel()
+		const ns = "run-failed-interactive"
+		n.put(t, ns, "LEVEL", "1")
+		term := newShell(t, adminKey, n).newTerminalSession("confman run " + ns + " --")
+		writeFile(t, filepath.Join(term.dir, "job"), `[ "$LEVEL" = 2 ] && stty -icanon && exit 3
+			[ -e started ] && exit 4; touch started; note idle; exec sleep 600`)
+		term.waitForNote("prompt 0")
+		term.typeKeys("$RUN sh job\n")
+		term.waitForNote("idle")
+		n.put(t, ns, "LEVEL", "2")
+		term.waitForNote("prompt 3")
+	})
 }
 
 // TestRunKillBackgroundJob checks that "kill %1" stops a background service, even right after a
@@ -705,7 +688,7 @@ func TestRunKillBackgroundJob(t *testing.T) {
 	c := sharedCluster(t)
 	ns := "run-kill-job"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
-	term := newShell(t, adminKey, c.nodes...).newTerminalSession("confman run " + ns + " --")
+	term := newShell(t, adminKey, c.nodes...).newTerminalSession("confman run -healthy 10s " + ns + " --")
 	term.typeKeys("$RUN sh -c 'note level $LEVEL; exec sleep 60' &\n")
 	term.waitForNote("level 1")
 	c.nodes[0].put(t, ns, "LEVEL", "2")
@@ -815,7 +798,7 @@ func TestRun(t *testing.T) {
 	c.nodes[0].put(t, "base", "LEVEL", "base")
 	c.nodes[0].put(t, "web", "LEVEL", "0")
 
-	svc := s.startService("base,web", "--", "sh", "-c", noteScript)
+	svc := s.startService("-healthy", "10s", "base,web", "--", "sh", "-c", noteScript)
 	svc.waitForNote("0") // the later namespace wins
 	for i := range 10 {
 		c.nodes[i%3].put(t, "web", "LEVEL", fmt.Sprint(i+1))
@@ -869,7 +852,7 @@ func TestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0].start()
-	svc = s.startService("web", "--", "sh", "-c", noteScript)
+	svc = s.startService("-healthy", "10s", "web", "--", "sh", "-c", noteScript)
 	svc.waitForNote("signalled")
 	svc.stop(7)
 	if stderr := svc.errorOutput(); !strings.Contains(stderr, "starting with cached settings") {
@@ -918,7 +901,7 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 	svc.waitForStderr("without a Confman-Node header")
 	svc.stop(7)
 	cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*"))
-	if len(cached) != 1 || !strings.Contains(text(t, cached[0]), `"LEVEL":"1"`) {
+	if len(cached) != 1 || !strings.Contains(text(t, cached[0]), cachedLevel("1")) {
 		t.Errorf("got cache files %q, want one with LEVEL=1", cached)
 	}
 
@@ -929,34 +912,48 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 	}
 }
 
-// TestRunEmptyAndDeletedNamespaces checks that some namespaces, but not all, may be empty or
-// deleted, and that one that never existed is an error.
+// deleteDespiteInstances deletes a namespace with the given keys through the API, which unlike
+// "confman rm" does not check whether it is in use.
+func (n *node) deleteDespiteInstances(tb testing.TB, ns string, keys ...string) {
+	tb.Helper()
+	if keys != nil {
+		n.patch(tb, ns, `{"`+strings.Join(keys, `":null,"`)+`":null}`)
+	}
+	if resp := n.request(tb, "DELETE", "/api/v1/namespaces/"+ns, ""); resp.status != http.StatusNoContent {
+		tb.Fatalf("deleting the namespace %s: got %v, want 204", ns, resp)
+	}
+}
+
+// TestRunEmptyAndDeletedNamespaces checks that some namespaces, but not all, may be empty, and that
+// one that has been deleted or has never existed is an error, which a service outlasts.
 func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	t.Parallel()
+	const common, shop = "run-layers-common", "run-layers-shop"
+	const layers = common + "," + shop
 	n := sharedCluster(t).nodes[0]
 	s := newShell(t, adminKey, sharedCluster(t).nodes...)
-	n.put(t, "run-layers-common", "LEVEL", "common")
-	n.put(t, "run-layers-shop", "LEVEL", "shop")
+	n.put(t, common, "LEVEL", "common")
+	n.put(t, shop, "LEVEL", "shop")
 
-	svc := s.startService("run-layers-common,run-layers-shop", "--", "sh", "-c", noteScript)
+	svc := s.startService("-healthy", "10s", layers, "--", "sh", "-c", noteScript)
 	svc.waitForNote("shop")
-	n.delete(t, "run-layers-shop", "LEVEL")
+	n.delete(t, shop, "LEVEL")
 	svc.waitForNote("common")
-	if resp := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); resp.status != http.StatusNoContent {
-		t.Fatalf("deleting the namespace: got %v, want 204", resp)
-	}
-	if out := s.wantExit(0, "", "run run-layers-common,run-layers-shop -- printenv LEVEL", "has been deleted"); out != "common\n" {
-		t.Errorf("with a deleted namespace: got LEVEL %q, want common", out)
-	}
-	n.put(t, "run-layers-shop", "LEVEL", "again")
+	n.deleteDespiteInstances(t, shop)
+	svc.waitForStderr("has been deleted")
+	n.put(t, common, "LEVEL", "withheld")
+	s.mustFail(1, "has been deleted", "run", layers, "--", "printenv", "LEVEL")
+	n.put(t, shop, "LEVEL", "again")
 	svc.waitForNote("again")
-	n.delete(t, "run-layers-shop", "LEVEL")
-	svc.waitForNote("common")
-	n.delete(t, "run-layers-common", "LEVEL")
-	svc.waitForStderr("keeping the current settings")
-	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
+	svc.checkNotes("shop", "common", "again")
+
+	n.delete(t, shop, "LEVEL")
+	svc.waitForNote("withheld")
+	n.delete(t, common, "LEVEL")
+	svc.waitForStderr(errNoSettings.Error() + "; keeping the current settings")
+	s.mustFail(1, "confman set", "run", layers, "--", "true")
 	svc.stop(7)
-	s.mustFail(1, "namespace run-layers-comon", "run", "run-layers-comon,run-layers-shop", "--", "true")
+	s.mustFail(1, "namespace run-layers-comon", "run", "run-layers-comon,"+shop, "--", "true")
 }
 
 // TestRunSecrets checks that an application keeps running when a secret is only re-encrypted, or
@@ -967,7 +964,7 @@ func TestRunSecrets(t *testing.T) {
 	public := s.newAgeKey("age.key")
 	s.mustRun("set", "sealed", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("encrypted to", "one", "set", "sealed", "-secret", "LEVEL")
-	app := s.startService("sealed", "--", "sh", "-c", noteScript)
+	app := s.startService("-healthy", "10s", "sealed", "--", "sh", "-c", noteScript)
 	app.waitForNote("one")
 
 	bob := newShell(t, adminKey, sharedCluster(t).leader())
@@ -995,7 +992,7 @@ func TestRunSecrets(t *testing.T) {
 	app.stop(7)
 	s.mustRun("set", "sealed", "OTHER=1")
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
-	app = s.startService("sealed", "--", "sh", "-c", noteScript)
+	app = s.startService("-healthy", "10s", "sealed", "--", "sh", "-c", noteScript)
 	app.waitForStderr("cannot decrypt LEVEL")
 	if got := app.errorOutput(); strings.Contains(got, "starting with") {
 		t.Errorf("without the private key: got %q, want no start", got)
@@ -1073,7 +1070,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	n, ns := c.nodes[0], "run-back"
 	s := newShell(t, adminKey, c.nodes...)
 	n.put(t, ns, "LEVEL", "1")
-	svc := s.startService(ns, "--", "sh", "-c", noteScript)
+	svc := s.startService("-healthy", "10s", ns, "--", "sh", "-c", noteScript)
 	svc.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
 	svc.waitForNote("2")
@@ -1097,7 +1094,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
 		cached := 0 // one file for the namespace, one for this service
 		for _, name := range files {
-			if b, _ := os.ReadFile(name); strings.Contains(string(b), `"LEVEL":"3"`) {
+			if b, _ := os.ReadFile(name); strings.Contains(string(b), cachedLevel("3")) {
 				cached++
 			}
 		}
@@ -1114,7 +1111,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 		return nil
 	})
 	svc.stop(7)
-	svc = s.startService(ns, "--", "sh", "-c", noteScript)
+	svc = s.startService("-healthy", "10s", ns, "--", "sh", "-c", noteScript)
 	svc.waitForNote("3")
 	if starts := strings.Join(svc.readNotes(), " "); starts != "bad 3" {
 		t.Errorf("after a new supervisor: got starts %q, want bad 3", starts)
@@ -1137,7 +1134,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	n.put(t, ns, "LEVEL", "bad")
 
 	// A different command has no fallback, so it just fails.
-	code, out, stderr := s.run("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`)
+	code, out, stderr := s.run("", "run", "-healthy", "10s", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`)
 	if code != 3 || out != "bad\n" || benignNotes.ReplaceAllString(stderr, "") != "" {
 		t.Errorf("got status %d, stdout %q, stderr %q; want 3, bad and no warning", code, out, stderr)
 	}

@@ -59,7 +59,7 @@ func (c *apiClient) layersOf(ctx context.Context, namespaces references, level c
 	return ls, nil
 }
 
-// fetchLayer fetches the settings of one namespace. A deleted namespace counts as empty.
+// fetchLayer fetches the settings of one namespace. For a deleted one, see layer.isDeleted.
 func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consistency) (layer, error) {
 	l, err := c.readLayer(ctx, ref, level, nil)
 	if !isNotFound(err) || ref.isPast() {
@@ -123,17 +123,23 @@ func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 		}
 	}
 	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, l.storedValues()))
-	if l.isDeleted() {
-		l.notes = append(l.notes, deletedLayerNote(ref.ns))
-	}
 	return l
 }
 
 func (l layer) isDeleted() bool { return l.ETag == "" && len(l.Entries)+len(l.Values) == 0 }
 
-func deletedLayerNote(ns string) string {
-	return fmt.Sprintf(`the layer %[1]s has been deleted, so its settings are missing; "confman log %[1]s" shows who deleted it`, ns)
+// deletionError returns an error if a layer has been deleted. The others may describe another environment.
+func (ls layers) deletionError() error {
+	for _, l := range ls {
+		if l.isDeleted() {
+			return missingError{fmt.Errorf(`the layer %[1]s has been deleted; "confman log %[1]s" shows by whom`, l.ns)}
+		}
+	}
+	return nil
 }
+
+// isOldCache reports whether the layer has only variables, without keys or types.
+func (l layer) isOldCache() bool { return l.Entries == nil }
 
 // storedValues returns all values by key, or by variable name if they came from an older cache.
 func (l layer) storedValues() map[string]string {

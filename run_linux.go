@@ -1,5 +1,4 @@
-// This file holds the Linux process management of "confman run": reaping orphans, job control, and
-// detecting input on stdin.
+// This file holds the Linux process management of "confman run": reaping orphans, and job control.
 
 package main
 
@@ -12,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync/atomic"
 	"syscall"
 	"unsafe"
 
@@ -232,50 +230,4 @@ func readProcess(pid int) (process, error) {
 	_, err = fmt.Sscan(string(stat[tail+1:]), &state, &p.parent, &group, &p.session)
 	p.zombie = state == "Z"
 	return p, err
-}
-
-// watchInput returns a function that reports whether data has arrived on stdin, a pipe or a socket,
-// even if it has been read since. It must be called before the child starts.
-func watchInput() (arrived func() bool, err error) {
-	if hasQueuedBytes(0) {
-		return func() bool { return true }, nil
-	}
-	// The child may consume data before poll sees it, but inotify reports the read. The event is
-	// never dequeued, so the descriptor stays readable.
-	inotify, err := unix.InotifyInit1(unix.IN_CLOEXEC)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := unix.InotifyAddWatch(inotify, "/proc/self/fd/0", unix.IN_ACCESS); err != nil {
-		unix.Close(inotify)
-		return nil, err
-	}
-	// inotify does not report recv(2), so also try to see the data while it is still queued.
-	var seen atomic.Bool
-	go func() { seen.Store(waitForInput(inotify)) }()
-	return func() bool { return seen.Load() || hasQueuedBytes(0) || hasQueuedBytes(inotify) }, nil
-}
-
-// hasQueuedBytes reports whether a pipe, socket or inotify descriptor has data to read.
-func hasQueuedBytes(fd int) bool {
-	n, _ := unix.IoctlGetInt(fd, unix.TIOCINQ)
-	return n > 0
-}
-
-// waitForInput blocks until data arrives on stdin, possibly forever. It returns false if poll fails.
-func waitForInput(inotify int) bool {
-	stdin := unix.PollFd{Fd: 0, Events: unix.POLLIN | unix.POLLRDHUP}
-	for {
-		fds := []unix.PollFd{stdin, {Fd: int32(inotify), Events: unix.POLLIN}}
-		_, err := unix.Poll(fds, -1)
-		switch {
-		case err == unix.EINTR:
-		case err != nil:
-			return false
-		case hasQueuedBytes(0) || fds[1].Revents != 0:
-			return true
-		case fds[0].Revents&^unix.POLLIN != 0: // the writer has closed its end
-			stdin.Fd = -1
-		}
-	}
 }

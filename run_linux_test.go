@@ -1,5 +1,5 @@
-// Tests of what "confman run" does only on Linux: watching its input, adopting orphans, and pinging
-// the watchdog of systemd.
+// Tests of what "confman run" does only on Linux: adopting orphans, and pinging the
+// watchdog of systemd.
 
 package main
 
@@ -22,79 +22,6 @@ import (
 
 	"golang.org/x/sys/unix"
 )
-
-// TestJobDetectorFastReader checks that a child that consumes its input before any other goroutine
-// has run is still detected as a job. It replaces stdin, so it must not run in parallel.
-func TestJobDetectorFastReader(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	must := func(t *testing.T, err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	// replaceStdin makes standard input a pipe or a socket, and returns the other end.
-	replaceStdin := func(t *testing.T, kind string) int {
-		var fds [2]int
-		var err error
-		if kind == "socket" {
-			fds, err = syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
-		} else {
-			err = syscall.Pipe(fds[:])
-		}
-		must(t, err)
-		saved, err := syscall.Dup(0)
-		must(t, err)
-		must(t, syscall.Dup3(fds[0], 0, 0))
-		t.Cleanup(func() {
-			must(t, syscall.Dup3(saved, 0, 0))
-			for _, fd := range []int{saved, fds[0], fds[1]} {
-				syscall.Close(fd)
-			}
-		})
-		return fds[1]
-	}
-
-	for _, kind := range []string{"pipe", "socket"} {
-		for _, when := range []string{"before", "after"} {
-			t.Run(kind+" written "+when+" the start", func(t *testing.T) {
-				writer := replaceStdin(t, kind)
-				send := func() {
-					_, err := syscall.Write(writer, []byte("1"))
-					must(t, err)
-				}
-				if when == "before" {
-					send()
-				}
-				d := newJobDetector(nil, new(noticeQueue), false)
-				d.reason = "" // standard output may be a file
-				if when == "after" {
-					send()
-				}
-				_, err := syscall.Read(0, make([]byte, 1))
-				must(t, err)
-				d.check()
-				if d.reason != "reads its input" {
-					t.Errorf("reason = %q, want the consumed input", d.reason)
-				}
-			})
-		}
-	}
-
-	t.Run("pipe that cannot be watched", func(t *testing.T) {
-		replaceStdin(t, "pipe")
-		must(t, syscall.Fchmod(0, 0))
-		if os.Geteuid() == 0 { // root ignores the mode; Setfsuid affects only this thread
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-			must(t, syscall.Setfsuid(65534))
-			defer syscall.Setfsuid(0)
-		}
-		if d := newJobDetector(nil, new(noticeQueue), false); !strings.Contains(d.reason, "cannot be watched") {
-			t.Errorf("reason = %q, want the unwatched input", d.reason)
-		}
-	})
-}
 
 // TestReapOrphans checks that reaping needs no scan of /proc, leaves a status to the exec.Cmd that
 // waits for it, and does not forget an orphan that exited after that command.
@@ -352,39 +279,6 @@ func TestSuExitsByItself(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// TestRunGuessNeedsChild checks that waiting input does not make a job of a command that has not
-// started, which would deny it its previous settings.
-func TestRunGuessNeedsChild(t *testing.T) {
-	t.Parallel()
-	n, ns := sharedNode(t), "run-unstarted"
-	s := newShell(t, adminKey, n)
-	if err := os.Symlink("/bin/sh", filepath.Join(s.dir, "unstarted")); err != nil {
-		t.Fatal(err)
-	}
-	n.put(t, ns, "PATH", s.dir+":"+os.Getenv("PATH"))
-	args := []string{ns, "--", "unstarted", "-c", `[ -n "$QUIT" ] || exec sleep 600`}
-	svc := s.startService(append([]string{"-healthy", "100ms"}, args...)...)
-	s.waitForPrograms(ns, "running")
-	svc.cmd.Process.Signal(syscall.SIGTERM)
-	svc.cmd.Wait()
-	n.put(t, ns, "PATH", "/nonexistent")
-
-	stdin, w, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer stdin.Close()
-	w.WriteString("input")
-	w.Close()
-	cmd := s.command(append([]string{"run"}, args...)...)
-	cmd.Dir = svc.cmd.Dir
-	cmd.Stdin = stdin
-	cmd.Env = append(cmd.Env, "QUIT=1")
-	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "using the previous settings") {
-		t.Errorf("got %v and %q, want a start with the previous settings", err, out)
-	}
 }
 
 // Tests of the watchdog pings of "confman run", with a socket in place of systemd.

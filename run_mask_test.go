@@ -258,12 +258,12 @@ func TestMaskLayers(t *testing.T) {
 		isOlderCache bool
 		want         string
 	}{
-		{want: asStored},
+		{want: expanded},
 		{isOlderCache: true, want: asStored},
-		{delivery: delivery{dotnet: true}, want: asStored},
+		{delivery: delivery{dotnet: true}, want: expanded},
 		{delivery: clientWithFiles("a.json").delivery, want: asStored},
-		{delivery: clientWithFiles("a.env").delivery, want: asStored},
-		{delivery: clientWithFiles("db/password=a").delivery, want: asStored},
+		{delivery: clientWithFiles("a.env").delivery, want: expanded},
+		{delivery: clientWithFiles("db/password=a").delivery, want: expanded},
 		{delivery: delivery{expand: true}, want: expanded},
 		{delivery: delivery{expand: true, dotnet: true}, want: expanded},
 		{delivery: delivery{expand: true, filesOnly: true, files: deliveryByKey.files}, want: expanded},
@@ -469,7 +469,7 @@ func TestMaskService(t *testing.T) {
 	const restarts = report + `report $PASSWORD; ` + loop
 	const reloads = report + `trap 'report $(cat p)' HUP; report $(cat p); ` + loop
 	for name, args := range map[string][]string{
-		"guess":   {"--", "sh", "-c", restarts},
+		"restart": {"-healthy", "10s", "--", "sh", "-c", restarts},
 		"rolling": {"-rolling", "-healthy", "1s", "--", "sh", "-c", restarts},
 		"signal":  {"-signal", "HUP", "-healthy", "0s", "-file", "PASSWORD=p", "--", "sh", "-c", reloads},
 		"sidecar": {"-file", "PASSWORD=p", "-file", "short/pin=pin", "-validate", report + `report $(cat p)`},

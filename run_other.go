@@ -5,7 +5,6 @@
 package main
 
 import (
-	"errors"
 	"os"
 	"os/exec"
 )
@@ -30,9 +29,6 @@ func isAdopted(int) bool { return true }
 func detachedOrphans() map[int]string { return nil }
 
 func suspendWithChild(int) {}
-
-// watchInput fails, because only Linux reports that another process has read from a pipe.
-func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsupported }
 
 func pingUntilStart() (stop func()) { return func() {} }
 

@@ -23,7 +23,8 @@ type delivery struct {
 	dotnet    bool // name variables as .NET expects
 	filesOnly bool // nothing is passed as a variable
 	noSlashes bool // the name of a variable cannot have a slash, as in a Kubernetes object
-	expand    bool // replace ${NAME} in values; see run_expand.go
+	expand    bool // -expand: replace every ${NAME} in values, or fail; see run_expand.go
+	asStored  bool // replace none
 }
 
 // deliveryByKey delivers every key, under no variable name.
@@ -38,7 +39,7 @@ type managedFile struct {
 
 func (d *delivery) register(f *flag.FlagSet) {
 	f.Func("file", "write the settings to `[KEY=]PATH`: all of them, in the format of its extension,\n"+
-		"or the value of KEY; replaces the file; repeatable", d.addFile)
+		"or the value of KEY; repeatable", d.addFile)
 	f.Func("env", "name variables in this `style`: dotnet passes Db/Host as Db__Host", func(style string) error {
 		d.dotnet = style == "dotnet"
 		if !d.dotnet {
@@ -112,33 +113,55 @@ type output struct {
 	notes []string                // warnings about the merge
 	err   error                   // why it is incomplete
 
-	limited         map[string]bool // with -expand, the variables that hold text from a layer under -allow
-	substitutions   []substitution  // made by -expand
-	expandedSecrets []string        // with -expand, the strings that are or take in a secret
+	limited         map[string]bool // the variables that hold text from a layer under -allow
+	substitutions   []substitution  // made for references
+	expandedSecrets []string        // if references were resolved, the strings that are or take in a secret
 }
 
 // output merges the layers, which must have been decrypted.
 func (ls layers) output() output {
 	d := ls[0].delivery
-	o := output{env: ls.env(), err: ls.collision(), files: make([]map[string]typedValue, len(d.files))}
-	needsEntries := d.needsKeys() || d.expand
+	if !ls.resolvesVariables() {
+		return ls.outputWith(false)
+	}
+	o := ls.outputWith(true)
+	if d.expand || d.filesOnly {
+		return o
+	}
+	// Without -expand, no reference may keep the application from starting.
+	if o.err == nil && ls.validateEnv(o.env) == nil {
+		return o
+	}
+	o = ls.outputWith(false)
+	if o.err == nil && ls.validateEnv(o.env) == nil {
+		o.notes = append(o.notes, "the variables would be invalid with their references resolved; passing them as stored")
+	}
+	return o
+}
+
+// outputWith is output, given whether to replace the references in variables.
+func (ls layers) outputWith(resolvesVariables bool) output {
+	d := ls[0].delivery
+	o := output{env: ls.env(), err: cmp.Or(ls.deletionError(), ls.collision()), files: make([]map[string]typedValue, len(d.files))}
+	needsEntries := d.needsKeys() || resolvesVariables
 	if o.err != nil || !needsEntries {
 		return o
 	}
-	if slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
+	if slices.ContainsFunc(ls, layer.isOldCache) {
 		o.err = errors.New("the cached settings are from an older version and lack the keys and types that -file, " +
 			"-env and -expand need; start once while the server is reachable")
 		return o
 	}
-	if d.expand {
+	if resolvesVariables {
 		o.err = ls.expandEnv(&o)
 	}
 	merge := func(path string, includes func(key string) bool) (values map[string]typedValue) { // "" is -env dotnet
 		byKey := mergeByKey(path == "" || isDotnetFile(path), includes)
 		m, err := byKey(ls)
 		o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values))
-		if o.err == nil && d.expand {
-			o.err = ls.expand(m, byKey, path == "")
+		resolves := d.expand || path == "" && resolvesVariables
+		if o.err == nil && resolves {
+			o.err = ls.expand(m, byKey, path == "", d.expand)
 			o.expandedSecrets = append(o.expandedSecrets, m.secretStrings()...)
 		}
 		if o.err == nil {

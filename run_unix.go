@@ -200,12 +200,6 @@ func terminalMode() (canonical, echo bool) {
 	return termios.Lflag&unix.ICANON != 0, termios.Lflag&unix.ECHO != 0
 }
 
-// isAppendMode reports whether f was opened with O_APPEND.
-func isAppendMode(f *os.File) bool {
-	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
-	return err == nil && flags&unix.O_APPEND != 0
-}
-
 // isSameStream reports whether two standard streams lead to one file, pipe or terminal.
 func isSameStream(a, b *os.File) bool {
 	infoA, errA := a.Stat()

@@ -5,7 +5,6 @@ package main
 
 import (
 	"errors"
-	"io"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -57,12 +56,6 @@ func childUsesTerminal() bool {
 }
 
 func canPrintNotice() bool { return !childUsesTerminal() }
-
-// isAppendMode reports whether f has a nonzero offset, since Windows does not expose the mode.
-func isAppendMode(f *os.File) bool {
-	offset, err := f.Seek(0, io.SeekCurrent)
-	return err == nil && offset > 0
-}
 
 var compareObjectHandles = windows.NewLazySystemDLL("kernelbase.dll").NewProc("CompareObjectHandles")
 

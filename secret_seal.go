@@ -104,6 +104,10 @@ func (c *request) flatFile() (importFile, error) {
 		if !ok {
 			return f, errBadRequest.quotef("cannot encrypt %s: the request has no value for it", truncate(name, 100))
 		}
+		isImport := c.query.Has("raw") && f.typ == ""
+		if err := checkDecrypted(name, value, ""); err != nil && isImport { // resolve sees only the result
+			return f, err
+		}
 		plaintexts[name] = typedValue{value, types[name]}
 	}
 	secrets, _, err := c.encryptValues(plaintexts, values[recipientsKey])

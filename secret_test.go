@@ -200,7 +200,7 @@ func TestReplacementPrompts(t *testing.T) {
 	s := newShell(t, adminKey, sharedNode(t))
 	s.resetHome()
 	const ns = "replacement-prompts"
-	s.okWithStderr("not encrypting", "", "set", ns, recipientsKey+"="+s.newAgeKey("ana"), "DB_PASSWORD=todo", "SMTP_PASS=todo")
+	s.okWithStderr("not encrypting", "", "set", "-y", ns, recipientsKey+"="+s.newAgeKey("ana"), "DB_PASSWORD=todo", "SMTP_PASS=hunter1")
 	want := func(settings string) {
 		t.Helper()
 		if got := s.mustRun("get", ns, "-show"); !strings.Contains(got, settings) {
@@ -223,6 +223,18 @@ func TestReplacementPrompts(t *testing.T) {
 
 	// A secret cannot revert to plaintext, so there is nothing to offer.
 	s.wantInTerminal(0, "not encrypting", replyTo("Encrypt them?", "y\n"), "set", ns, "SMTP_PASS=word", "-revert", "1h")
+	s.mustRun("set", ns, "RESET_PASSWORD=off")
+	temporary := []string{"set", ns, "RESET_PASSWORD=hunter2", "-revert", "1h"}
+	s.wantInTerminal(1, "nothing was changed", replyTo("plaintext?", "\n"), temporary...)
+	s.wantInTerminal(0, "1 changed", replyTo("plaintext?", "y\n"), temporary...)
+
+	// A .env file turns a boolean into a string only after a yes.
+	s.mustRun("set", ns, "-type", "bool", "DEBUG=true")
+	s.writeText("debug.env", "DEBUG=False\n")
+	s.wantInTerminal(1, "nothing was changed", replyTo("[y/N]", "\n"), "import", ns, "debug.env")
+	want("DEBUG=true\n")
+	s.wantInTerminal(0, "1 changed", replyTo("[y/N]", "y\n"), "import", ns, "debug.env")
+	want("DEBUG=False\n")
 }
 
 // TestSharePrompts checks that the confirmation prompts identify the public key, and warn users who
@@ -302,10 +314,10 @@ func TestOfferEncryption(t *testing.T) {
 	}
 
 	// There is no prompt in a script, with -y, or in CI.
-	s.okWithStderr("use -secret=SMTP_PASS", "SMTP_PASS=visible\n", "set", "script")
+	s.wantExit(1, "SMTP_PASS=visible\n", "set script", "-secret=SMTP_PASS", "-y")
 	wantNoPrompt("-secret SMTP_PASS", "set", "quiet", "SMTP_PASS=visible", "-y")
 	s.env = append(s.env, "CI=true")
-	wantNoPrompt("", "set", "ci", "SMTP_PASS=visible")
+	s.wantInTerminal(1, "-y", nil, "set", "ci", "SMTP_PASS=visible")
 
 	// No private key is generated in a container, where it would be lost.
 	s.resetHome()

@@ -655,7 +655,8 @@ func TestKubernetesSync(t *testing.T) {
 			})
 			s.pod.replaceFile("confman-age.key", text(s.t, filepath.Join(s.dir, "age.key")))
 			s.waitState("secret/web", "next-start")
-			wantUnwritten("secret/web", "another layer", func() { s.okWithStderr("", "", "rm", s.ns+"-base", "-y") })
+			s.mustFail(1, "secret/web", "rm", s.ns+"-base", "-y")
+			wantUnwritten("secret/web", "another layer", func() { s.node.deleteDespiteInstances(s.t, s.ns+"-base", "BASE", "keystore_BASE64") })
 		},
 
 		"foreign, edited and deleted": func(s *kubeScene) {

@@ -293,7 +293,9 @@ func TestSyncData(t *testing.T) {
 	}{
 		{"secret/web common,shop", []string{"db/host=db1", "EMPTY=", "AGE_RECIPIENTS=age1"}, kubeData{"A": "1", "DB_HOST": "db1", "EMPTY": ""}, ""},
 		{"secret/web -expand common,shop", []string{"B=${A}2"}, kubeData{"A": "1", "B": "12"}, ""},
-		{"configmap/web common,shop", []string{"B=${A}2"}, kubeData{"A": "1", "B": "${A}2"}, ""},
+		{"configmap/web common,shop", []string{"B=${A}2"}, kubeData{"A": "1", "B": "12"}, ""},
+		{"configmap/web shop", []string{"B=${A}2"}, kubeData{"B": "${A}2"}, ""},
+		{"configmap/web -file a.yml common,shop", []string{"B=${A}2"}, kubeData{"a.yml": "A: \"1\"\nB: ${A}2\n"}, ""},
 		{"secret/web -env dotnet shop", []string{"Db/Host=db1"}, kubeData{"Db__Host": "db1"}, ""},
 		{"configmap/web -allow shop=B common,shop", []string{"A=2", "B=3"}, kubeData{"A": "1", "B": "3"}, ""},
 		{"secret/web -file app.yml shop", []string{"db/host=db1"}, kubeData{"app.yml": "db:\n  host: db1\n"}, ""},

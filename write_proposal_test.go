@@ -500,7 +500,7 @@ func TestApprovalOnTerminal(t *testing.T) {
 	}
 	mustContain(t, found(out, `(.*)\[y/N\]`)[0], "HOSTS", "MOTD", `HOST\u200b`)
 
-	bo.wantExit(0, "", "approve -y "+id, "- HOSTS='"+before+"'\n+ HOSTS='"+after+"'\n", "+ HOST\u200b=b\n", `HOST\u200b`)
+	bo.wantExit(0, "", "approve -y "+id, "- HOSTS='"+before+"'\n+ HOSTS='"+after+"'\n", "+ HOST·=b\n", `HOST\u200b`)
 	const words = "\U0001F469\u200d\U0001F4BB ©\ufe0f 1\ufe0f\u20e3 \u06cc\u200c\u0631\u200f"
 	n.put(t, "web", "WORDS", words)
 	for _, line := range []string{"get web -map", "log web"} {
@@ -508,7 +508,7 @@ func TestApprovalOnTerminal(t *testing.T) {
 			t.Errorf("%s: got %q, want the joiners of %q", line, out, words)
 		}
 	}
-	bo.wantExit(0, "", "log web", "HOST\u200b")
+	bo.wantExit(0, "", "log web", "HOST·", words)
 }
 
 // TestPromptsNameEveryKey lists keys that look like an API key, or together like a private key.

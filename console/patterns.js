@@ -102,6 +102,8 @@ export const fieldValue = [
 // Values that stand for another value.
 export const placeholder = [
   /^(\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|%s|\{\{.*\}\}|\{[A-Za-z_]*\}|<[^>]*>|\*+)$/s,
+  // A reference whose default is another.
+  /^\$\{[^{}]*\$\{[^{}]*\}\}$/,
 ]
 
 // Values that turn something on or off, or are empty.

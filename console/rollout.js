@@ -6,11 +6,16 @@ const sameRun = a => b => a.id === b.id && a.actor === b.actor
 // The start of an ID stands for the command and the layers.
 const applicationOf = ({actor, name, id}) => [actor, name.split('@')[0], id.slice(0, id.indexOf('-') + 1)].join('\n')
 
+// It may be a service whose "confman run" lacks a mode. The reason is reasonUnattended in api_rollout.go.
+const isUnattended = program => !isService(program) && program.reason === 'has no terminal and no mode'
+
 // A job gets a change at its next start. An object of "confman sync" that restarts nothing is in
 // the same state, but it still has to be written, which can fail. "confman run" sends a base name.
-export const isAwaited = program => isService(program) || /^(secret|configmap)\//.test(program.name)
+export const isAwaited = program =>
+  isService(program) || isUnattended(program) || /^(secret|configmap)\//.test(program.name)
 
 function groupOf(program, revision) {
+  if (isUnattended(program)) return program.revision < revision ? 'pending' : 'deferred'
   if (isAwaited(program) && program.seen < revision) return 'pending'
   if (!isService(program)) return 'deferred'
   // If it has run this revision, a later change broke it.

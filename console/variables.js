@@ -37,7 +37,7 @@ export async function variablesView({args: [layers = '']}, signal) {
       variables = await getAll('/variables', {layers, limit: 10000}, {signal})
       refusal = ''
     } catch (error) {
-      if (![409, 410].includes(error.status)) throw error
+      if (![404, 409, 410].includes(error.status)) throw error
       variables = []
       refusal = error.detail
     }
