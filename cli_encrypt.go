@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 )
 
 // A secretSelection is the value of the -secret flag.
@@ -515,9 +516,10 @@ func (c *cli) encryptionAdvice(ns string, names []string, selected secretSelecti
 }
 
 // findPasswords returns the settings that a file would store as new plaintext, although they look
-// like passwords or used to be secrets.
+// like passwords, contain one that it encrypts, or used to be secrets.
 func (c *cli) findPasswords(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (names []string) {
 	lookups := 0
+	encrypted := file.encryptedPasswords(selected)
 	for _, name := range slices.Sorted(maps.Keys(file.values)) {
 		value, old := file.values[name], file.existing[name]
 		if value == old || name == recipientsKey {
@@ -528,7 +530,8 @@ func (c *cli) findPasswords(ctx context.Context, file encryptedFile, ns string, 
 			continue
 		}
 
-		isPassword := looksLikePassword(name, value)
+		isPartOfValue := func(password string) bool { return strings.Contains(value, password) }
+		isPassword := looksLikePassword(name, value) || slices.ContainsFunc(encrypted, isPartOfValue)
 		key, isNew := file.newKeys[name]
 		needsLookup := isNew && !isPassword && value != ""
 		if needsLookup && lookups < maxHistoryLookups {
@@ -540,6 +543,23 @@ func (c *cli) findPasswords(ctx context.Context, file encryptedFile, ns string, 
 		}
 	}
 	return names
+}
+
+// encryptedPasswords returns the passwords that a file encrypts, except for short ones and lowercase words
+// such as "postgres", which other values can contain by chance.
+func (f encryptedFile) encryptedPasswords(selected secretSelection) (passwords []string) {
+	const minLength = 8
+	if selected.enabled && selected.names == nil { // no value stays plaintext
+		return nil
+	}
+	for name, value := range f.values {
+		willBeSecret := selected.has(name) || isEncrypted(f.existing[name])
+		isDistinctive := len(value) >= minLength && strings.TrimFunc(value, unicode.IsLower) != ""
+		if willBeSecret && isDistinctive && looksLikePassword(name, value) {
+			passwords = append(passwords, value)
+		}
+	}
+	return passwords
 }
 
 // maxHistoryLookups limits the requests that one write spends on wasSecret.

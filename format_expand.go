@@ -409,7 +409,7 @@ func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ erro
 	case e.unresolved[other]:
 		return "", false, e.fail("it refers to a value that cannot be expanded", ref.name)
 	case leavesLayer && !e.isStrict: // the writer of one layer must gain nothing from another
-		return "", false, e.fail("only -expand inserts a secret or -allow text of another layer", ref.name)
+		return "", false, e.fail("it needs -expand for a secret or -allow text of another layer", ref.name)
 	}
 	return e.insert(ref, inserted)
 }

@@ -549,5 +549,5 @@ func misreadNote(variables map[string]string) string {
 	if notes == nil {
 		return ""
 	}
-	return fmt.Sprintf(`some values would be misread by %s; as variables, "confman run" passes them unchanged`, strings.Join(notes, ", "))
+	return fmt.Sprintf(`some values would be misread by %s; "confman run" passes them as variables instead`, strings.Join(notes, ", "))
 }

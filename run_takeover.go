@@ -111,21 +111,20 @@ func (w *fileWriter) finishTakeover(f managedFile, t takeover) {
 	w.records.save(f, t.after)
 }
 
-// keepCopy saves the contents of a file that run is about to replace, and says where. If they may be an
-// earlier run's secrets, it encrypts them for the user's own private key.
+// keepCopy saves the contents of a file that run is about to replace, and says where. They may be an
+// earlier run's secrets, even without a record of that, so it encrypts them if the user has a private key.
 func (t takeover) keepCopy(f managedFile, data []byte) error {
 	if !t.isForeign || len(data) == 0 {
 		return nil
 	}
 	c := fileCopy{data: data, id: string(data)}
-	mayUseCache := true
-	if t.before.HasSecrets || t.after.HasSecrets {
-		mayUseCache = c.encrypt() == nil
-	}
+	isEncrypted := c.encrypt() == nil
+	mayUseCache := isEncrypted || !t.before.HasSecrets
 
 	// The name follows from the contents, so that a script which edits the file every time adds no copies.
 	path, cacheErr := hashedCachePath("replaced", f.target(), c.id)
-	name := strings.TrimSuffix(filepath.Base(path), ".json") + "-" + filepath.Base(f.path) + c.ext
+	base := filepath.Base(f.path)
+	name := strings.TrimSuffix(filepath.Base(path), ".json") + "-" + strings.ToValidUTF8(base[:min(len(base), 100)], "") + c.ext
 	path = filepath.Join(filepath.Dir(path), name)
 	isCached := mayUseCache && cacheErr == nil && os.MkdirAll(filepath.Dir(path), 0o700) == nil && writeFileSync(path, c.data) == nil
 	if !isCached { // the file's own directory is known to be writable

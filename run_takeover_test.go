@@ -100,11 +100,18 @@ func TestTakeoverWithSecrets(t *testing.T) {
 // TestTakeoverBeforeSecrets checks that an inherited mode is no choice, even once the file is run's own.
 func TestTakeoverBeforeSecrets(t *testing.T) {
 	p := newProject(t, "takeover-later", nil)
-	if saved, _ := p.install(0, 0o644); text(t, saved) != ownEnvFile {
-		t.Errorf("the copy has %q, want %q", text(t, saved), ownEnvFile)
+	if saved, _ := p.install(0, 0o644); p.decrypt(saved) != ownEnvFile { // it may be another run's output
+		t.Errorf("the copy has %q, want %q", p.decrypt(saved), ownEnvFile)
 	}
 	p.okWithStderr("", "hunter2", "set", p.ns, "-secret", "PASSWORD")
 	p.install(0, 0o640)
+}
+
+func TestTakeoverOfLongName(t *testing.T) {
+	p := newProject(t, "takeover-long", nil)
+	name := strings.Repeat("n", 240) + ".env"
+	p.writeText(name, ownEnvFile)
+	p.wantExit(0, "", "run -once -file "+name+" "+p.ns, "replaced-")
 }
 
 func TestTakeoverKeepsGrantedMode(t *testing.T) {
@@ -134,7 +141,7 @@ func TestTakeoverWithoutCache(t *testing.T) {
 	svc.waitForNote("1")
 	p.n.put(t, p.ns, "A", "2")
 	svc.waitForNote("2")
-	if copies := globIn(p.dir, ".replaced-*"); len(copies) != 1 || text(t, copies[0]) != ownEnvFile {
+	if copies := globIn(p.dir, ".replaced-*"); len(copies) != 1 || p.decrypt(copies[0]) != ownEnvFile {
 		t.Errorf("got the copies %q, want one of the original", copies)
 	}
 }
