@@ -10,11 +10,7 @@ class Parse {
         for (String path : paths) {
             Properties properties = new Properties();
             try {
-                try {
-                    properties.load(new StringReader(Files.readString(Path.of(path))));
-                } catch (CharacterCodingException notUTF8) {
-                    properties.load(new ByteArrayInputStream(Files.readAllBytes(Path.of(path))));
-                }
+                properties.load(new StringReader(new String(Files.readAllBytes(Path.of(path)), StandardCharsets.UTF_8)));
             } catch (IllegalArgumentException invalid) {
                 System.out.println("null");
                 continue;
