@@ -516,7 +516,10 @@ func (w *rebuildModel) step() {
 	isInstalled := w.isInstalled[m]
 	runsPackage := m.running() && !m.runsCluster
 	offer("install", 12, !isInstalled, func() { w.install(m) })
-	offer("copy", 4, textIfExists(m.file) != m.clusterText, m.copyClusterFile)
+	offer("copy", 4, textIfExists(m.file) != m.clusterText, func() {
+		m.awaitStart() // otherwise runsCluster may not tell which file the process has read
+		m.copyClusterFile()
+	})
 	offer("reload", 3, m.running(), func() {
 		if m.awaitStart() && !w.hasTwoHistories { // otherwise the node may exit at any time
 			m.reload()
