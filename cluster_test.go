@@ -35,6 +35,7 @@ type cluster struct {
 	doc    map[string]any
 	nodes  []*node
 
+	stopsFirst     []*node  // checkAndStop stops these before the others, so that none becomes the leader
 	finished       bool     // checkAndStop has run
 	expectedErrors []string // substrings that excuse an error in the log
 }

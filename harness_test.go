@@ -673,6 +673,11 @@ func (c *cluster) checkAndStop() {
 			return checkHashChain(live[0].auditLog(c.tb, ""), st)
 		})
 	}
+	for _, n := range c.stopsFirst {
+		if n.running() {
+			n.stop()
+		}
+	}
 	c.stop()
 	for _, n := range live {
 		if err := diffState(live[0].data, n.data); err != nil {
