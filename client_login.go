@@ -216,8 +216,8 @@ var errForeignDataDir = errors.New("belongs to another user; run confman as that
 // isNodeDir reports whether dir has the files of a node, or of one that is creating its Raft log.
 func isNodeDir(dir string) bool {
 	has := func(name string) bool { return fileExists(filepath.Join(dir, name)) }
-	hasStarted := has("lock") && has(addressFile)
-	return hasStarted || has("raft.db")
+	hasStarted := has(dirLockFile) && has(addressFile)
+	return hasStarted || has(raftLogFile)
 }
 
 // findLocalServer looks for a single node in a data directory. It returns the zero value if there
@@ -259,7 +259,7 @@ func findLocalServer(dataDir string) (localServer, error) {
 	// Ignore the leftovers of a trial run on a machine that has since joined a cluster: either
 	// another node is running here, or retireAdminKey has emptied the address file.
 	isHeld := func(lock string) bool { return isDirLocked(filepath.Dir(lock)) }
-	superseded := !isDirLocked(nodeDir) && slices.ContainsFunc(globIn(dataDir, "*/lock"), isHeld)
+	superseded := !isDirLocked(nodeDir) && slices.ContainsFunc(globIn(dataDir, "*/"+dirLockFile), isHeld)
 	if superseded || len(address) == 0 {
 		return localServer{}, nil
 	}

@@ -57,7 +57,7 @@ func (c *config) detectNodeID(path string) string {
 // that a wrong ID can still be corrected.
 func (c *config) lastRun(id string) time.Time {
 	dir := serviceNodeDir(id) // neither -check nor init is given the service's -data
-	info, err := os.Stat(filepath.Join(dir, "raft.db"))
+	info, err := os.Stat(filepath.Join(dir, raftLogFile))
 	if err != nil || c.ranUnconfigured(dir) || hasOnlyWaited(dir) {
 		return time.Time{}
 	}

@@ -133,7 +133,7 @@ func findOtherData(dataPath string, configured []string) (dirs []string) {
 	entries, _ := os.ReadDir(dataPath) // the result only improves a warning
 	for _, e := range entries {
 		dir := filepath.Join(dataPath, e.Name())
-		if !slices.Contains(configured, e.Name()) && fileExists(filepath.Join(dir, "raft.db")) {
+		if !slices.Contains(configured, e.Name()) && fileExists(filepath.Join(dir, raftLogFile)) {
 			dirs = append(dirs, dir)
 		}
 	}

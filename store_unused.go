@@ -27,7 +27,7 @@ func discardUnusedData(cfg *config, log *slog.Logger) error {
 
 	log.Info("discarding the data of an unconfigured server, which stored nothing", "directory", dir)
 	// As long as raft.db exists, the next start repeats this. Any file that a user has put here stays.
-	for _, name := range []string{"state.db", "state.mark", incompleteMarker, usageFile, issuersDir, "snapshots", identityFile, "raft.db"} {
+	for _, name := range []string{stateFile, stateMarkFile, incompleteMarker, usageFile, issuersDir, snapshotsDir, identityFile, raftLogFile} {
 		path := filepath.Join(dir, name)
 		removeAbandoned(path)
 		if err := os.RemoveAll(path); err != nil {
