@@ -348,7 +348,7 @@ func fileExists(name string) bool {
 
 // isDirLocked reports whether a running node is using the data directory.
 func isDirLocked(dir string) bool {
-	f, err := os.Open(filepath.Join(dir, "lock"))
+	f, err := os.Open(filepath.Join(dir, dirLockFile))
 	if err != nil {
 		return false
 	}

@@ -47,7 +47,7 @@ type raftLog struct {
 }
 
 func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
-	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
+	l := &raftLog{path: filepath.Join(d.dir, raftLogFile), disk: d, applied: applied}
 	l.snapshot = new(snapshotStore).lastDurable // none, until openRaftFiles has found them
 	var err error
 	if l.logFile, err = openLogFile(l.path); err != nil {
@@ -388,7 +388,7 @@ func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s/snapshots: %w", d.dir, err)
 	}
-	s := &snapshotStore{FileSnapshotStore: files, dir: filepath.Join(d.dir, "snapshots"), disk: d}
+	s := &snapshotStore{FileSnapshotStore: files, dir: filepath.Join(d.dir, snapshotsDir), disk: d}
 	dirs, err := os.ReadDir(s.dir)
 	if err != nil {
 		return nil, err

@@ -160,8 +160,8 @@ func (d *disk) watchSpace() {
 
 // refreshUsage measures the data files and the free space.
 func (d *disk) refreshUsage() {
-	d.stateSize.Store(totalFileSize(filepath.Join(d.dir, "state.db")))
-	d.raftSize.Store(totalFileSize(filepath.Join(d.dir, "raft.db")))
+	d.stateSize.Store(totalFileSize(filepath.Join(d.dir, stateFile)))
+	d.raftSize.Store(totalFileSize(filepath.Join(d.dir, raftLogFile)))
 	d.snapshotsSize.Store(totalFileSize(globIn(d.dir, "snapshots/*/*")...))
 	if free, err := freeBytes(d.dir); err == nil {
 		d.free.Store(free)
@@ -170,12 +170,12 @@ func (d *disk) refreshUsage() {
 
 // largestFile returns the name and size of what takes the most space in the data directory.
 func (d *disk) largestFile() string {
-	name, size := "state.db", d.stateSize.Load()
+	name, size := stateFile, d.stateSize.Load()
 	if s := d.raftSize.Load(); s > size {
-		name, size = "raft.db", s
+		name, size = raftLogFile, s
 	}
 	if s := d.snapshotsSize.Load(); s > size {
-		name, size = "snapshots", s
+		name, size = snapshotsDir, s
 	}
 	return fmt.Sprintf("%s (%d MiB)", name, size>>20)
 }
@@ -270,7 +270,7 @@ func withDiskFullAdvice(err error) error {
 // lockDir locks the data directory until the returned file is closed or the process exits. The lock
 // file contains the holder's PID and PID namespace, separated by a space.
 func lockDir(dir string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, dirLockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -372,10 +372,10 @@ func checkDirAccess(dir string) error {
 	if isWindows || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	if _, lockErr := os.Stat(filepath.Join(dir, "lock")); errors.Is(lockErr, fs.ErrNotExist) {
+	if _, lockErr := os.Stat(filepath.Join(dir, dirLockFile)); errors.Is(lockErr, fs.ErrNotExist) {
 		return err // no node has run here
 	}
 	// This user may be unable to see whether dir is a node's, so the command checks that.
 	return fmt.Errorf("%w; if this node previously ran as another user, run as root: test -e %s && chown -R %d:%d %s",
-		err, shellPath(filepath.Join(dir, "raft.db")), os.Getuid(), os.Getgid(), shellPath(dir))
+		err, shellPath(filepath.Join(dir, raftLogFile)), os.Getuid(), os.Getgid(), shellPath(dir))
 }

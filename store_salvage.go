@@ -32,7 +32,7 @@ func salvage(dir, name string, stdout io.Writer) error {
 		return err
 	}
 	// Unlike lockDir, this does not write to the file. A copy of the directory may lack it.
-	if lock, err := os.Open(filepath.Join(dir, "lock")); err == nil {
+	if lock, err := os.Open(filepath.Join(dir, dirLockFile)); err == nil {
 		defer lock.Close()
 		if errors.Is(tryLockShared(lock), syscall.EWOULDBLOCK) {
 			return fmt.Errorf("data directory %s is in use; stop the node first", dir)
@@ -75,11 +75,11 @@ func salvage(dir, name string, stdout io.Writer) error {
 
 // salvagePaths checks the arguments of salvage, and returns them as absolute paths.
 func salvagePaths(dir, name string) (absDir, absName string, _ error) {
-	_, err := os.Stat(filepath.Join(dir, "raft.db"))
+	_, err := os.Stat(filepath.Join(dir, raftLogFile))
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return "", "", err
-	case err != nil && !fileExists(filepath.Join(dir, "state.db")):
+	case err != nil && !fileExists(filepath.Join(dir, stateFile)):
 		return "", "", fmt.Errorf("%s has no Raft log; specify the node's -config, -node and -data", dir)
 	case name == "-":
 		return "", "", usageErrorf("cannot write a backup to standard output")
@@ -202,7 +202,7 @@ func restoreStateFile(st *store, dir string) (isAhead bool, err error) {
 // writes to raft.db and to the snapshots directory, but never to the files of a snapshot, so those
 // are linked instead of copied.
 func mirrorRaftFiles(dir, work string) error {
-	err := fs.WalkDir(os.DirFS(dir), "snapshots", func(name string, entry fs.DirEntry, err error) error {
+	err := fs.WalkDir(os.DirFS(dir), snapshotsDir, func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			return nil
@@ -218,7 +218,7 @@ func mirrorRaftFiles(dir, work string) error {
 	if err != nil {
 		return err
 	}
-	return copyIfExists(dir, work, "raft.db")
+	return copyIfExists(dir, work, raftLogFile)
 }
 
 // copyIfExists copies the file name from dir to work.
