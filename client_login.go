@@ -236,34 +236,42 @@ func findLocalServer(dataDir string) (localServer, error) {
 	if dataDir != serviceDataDir && ownedByOtherUser(keyFile) {
 		return localServer{}, fmt.Errorf("%s %w", dataDir, errForeignDataDir)
 	}
-	key, err := os.ReadFile(keyFile)
-	if errors.Is(err, os.ErrPermission) {
-		// Not wrapped: this is certainly a node's directory, so a login must not override it.
-		return localServer{}, fmt.Errorf("%s %v", keyFile, errForeignDataDir)
-	}
-	if err != nil {
+	nodeDir := filepath.Dir(keyFile)
+	status := readDirStatus(nodeDir, nil)
+	if err := checkLocalFiles(nodeDir, status); err != nil {
 		return localServer{}, err
 	}
 
-	nodeDir := filepath.Dir(keyFile)
-	urlFile := filepath.Join(nodeDir, addressFile)
-	address, err := os.ReadFile(urlFile)
-	if errors.Is(err, os.ErrNotExist) {
-		return localServer{key: strings.TrimSpace(string(key)), url: defaultServerURL}, nil
-	}
-	if err != nil || !haveSameOwner(urlFile, keyFile) {
-		cause := cmp.Or(err, errors.New("it has a different owner than "+adminKeyFile))
-		return localServer{}, fmt.Errorf("cannot use %s: %v; remove it and restart the server", urlFile, cause)
-	}
-
-	// Ignore the leftovers of a trial run on a machine that has since joined a cluster: either
-	// another node is running here, or retireAdminKey has emptied the address file.
+	// A trial run may have left its files on a machine that has since joined a cluster as another node.
 	isHeld := func(lock string) bool { return isDirLocked(filepath.Dir(lock)) }
 	superseded := !isDirLocked(nodeDir) && slices.ContainsFunc(globIn(dataDir, "*/"+dirLockFile), isHeld)
-	if superseded || len(address) == 0 {
-		return localServer{}, nil
+	switch {
+	case status.state == dirClaimed:
+		return localServer{key: status.key, url: defaultServerURL}, nil
+	case status.state == dirUnconfigured && !superseded:
+		return localServer{status.key, status.url, nodeDir}, nil
 	}
-	return localServer{strings.TrimSpace(string(key)), strings.TrimSpace(string(address)), nodeDir}, nil
+	return localServer{}, nil
+}
+
+// checkLocalFiles returns an error unless this user can read a node's admin key and trust its address.
+func checkLocalFiles(nodeDir string, status dirStatus) error {
+	keyFile, urlFile := filepath.Join(nodeDir, adminKeyFile), filepath.Join(nodeDir, addressFile)
+	cause := status.err
+	if e, ok := errors.AsType[*os.PathError](cause); ok && e.Path == keyFile {
+		if errors.Is(e, os.ErrPermission) {
+			// Not wrapped: this is certainly a node's directory, so a login must not override it.
+			return fmt.Errorf("%s %v", keyFile, errForeignDataDir)
+		}
+		return cause
+	}
+	if cause == nil && status.state == dirUnconfigured && !haveSameOwner(urlFile, keyFile) {
+		cause = errors.New("it has a different owner than " + adminKeyFile)
+	}
+	if cause != nil {
+		return fmt.Errorf("cannot use %s: %v; remove it and restart the server", urlFile, cause)
+	}
+	return nil
 }
 
 // A serverSpec is the parsed value of CONFMAN_URL, or the argument of "confman login".

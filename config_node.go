@@ -58,7 +58,7 @@ func (c *config) detectNodeID(path string) string {
 func (c *config) lastRun(id string) time.Time {
 	dir := serviceNodeDir(id) // neither -check nor init is given the service's -data
 	info, err := os.Stat(filepath.Join(dir, raftLogFile))
-	if err != nil || c.ranUnconfigured(dir) || hasOnlyWaited(dir) {
+	if err != nil || readDirStatus(dir, c.Auth.ApiKeys).ranUnconfigured() || hasOnlyWaited(dir) {
 		return time.Time{}
 	}
 	return info.ModTime()

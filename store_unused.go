@@ -1,6 +1,5 @@
-// The package starts an unconfigured server on every machine, as node1. The cluster's own node1 would
-// take that server's directory for its data, and ignore Cluster.Bootstrap and Cluster.Join. This file
-// empties such a directory if it is unused, which means that nothing was stored in it.
+// This file empties the directory of an unconfigured server if it is unused, which means that
+// nothing was stored in it. config_unconfigured.go decides when that may happen.
 
 package main
 
@@ -13,11 +12,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// discardUnusedData empties the node's directory if an unconfigured server ran there last, and has stored
-// nothing. The caller holds the directory's lock, and has not called loadAdminKey, which erases the evidence.
+// discardUnusedData empties the node's directory if its state allows that, and nothing is stored in
+// it. The caller holds the directory's lock.
 func discardUnusedData(cfg *config, log *slog.Logger) error {
 	dir := cfg.nodeDir()
-	if !cfg.ranUnconfigured(dir) || !cfg.hasRaftLog() {
+	if !cfg.mayDiscardData() || !cfg.hasRaftLog() {
 		return nil
 	}
 	isUnused, err := holdsNoChange(dir, log)
