@@ -106,11 +106,11 @@ func TestClaimMatching(t *testing.T) {
 		}
 	}
 	issuers := &issuerSet{all: []*tokenIssuer{{issuerConfig: issuerConfig{Name: "eu"}}}}
-	ring := newKeyRing([]apiKey{
+	ring := newTestRing([]apiKey{
 		{Name: "admin", keyPolicy: keyPolicy{Principal: "admin"}},
 		{Name: "laptop", keyPolicy: keyPolicy{Principal: "tom@acme.com"}},
 		{Name: "ana@acme.com", keyPolicy: keyPolicy{Principal: "ana@acme.com", Issuer: "okta"}, User: &oidcUser{}},
-	}, nil)
+	})
 	const subject = "okta/00uid4BxXw6I6TV4m0g3"
 	for _, tc := range []struct {
 		token, add, actor string
@@ -527,13 +527,13 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 		checkEnd(5*time.Minute, http.StatusNotModified, func() {})
 		checkEnd(time.Minute, http.StatusForbidden, func() {
 			st.apply(&command{Op: "key", KeyName: "ci"})
-			srv.auth.loadKeys()
+			srv.auth.loadAppliedKeys()
 		})
 
 		soon := time.Now().Add(time.Minute).Format(time.RFC3339)
 		key.NotAfter = &soon
 		st.apply(&command{Op: "grant", KeyName: "ci", NewKey: key})
-		srv.auth.loadKeys()
+		srv.auth.loadAppliedKeys()
 		checkEnd(time.Minute, http.StatusForbidden, func() {
 			time.Sleep(time.Second + time.Millisecond)
 			srv.auth.cancelExpired()

@@ -122,7 +122,7 @@ func (a *authenticator) loginCallback(c *request) error {
 	if err := c.s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 		return err
 	}
-	a.loadKeys()
+	a.loadAppliedKeys()
 	ring := a.ring.Load()
 	claimNames := ring.claimNames(i.Name)
 	// Read the revision before contacting the provider, so that a user who is removed in the

@@ -529,7 +529,7 @@ func TestKeyRingAuthenticate(t *testing.T) {
 		keyConfig{Key: configDigest(readerKey), Name: "Service", Role: "reader"},
 		keyConfig{Key: expiredKey, Name: "Past", Role: "admin", NotAfter: &past},
 	)
-	ring := newKeyRing(keys, nil)
+	ring := newTestRing(keys)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
 		for _, v := range []any{ring, ring.keys, ring.keys[0].caller} {
 			if text := fmt.Sprintf(verb, v); strings.Contains(text, adminKey) {
@@ -595,7 +595,7 @@ func TestKeyRingAuthenticate(t *testing.T) {
 	for _, tc := range []struct {
 		ring *keyRing
 		want error
-	}{{ring, errUnauthorized}, {newKeyRing(keys, ring), nil}} {
+	}{{ring, errUnauthorized}, {newKeyRing(newRingKeys(keys, ring.keys), nil), nil}} {
 		if _, err := tc.ring.authenticate(&http.Request{Header: header("X-API-Key", expiredKey)}); !errors.Is(err, tc.want) {
 			t.Errorf("expired key after the clock was set back: got %v, want %v", err, tc.want)
 		}

@@ -254,7 +254,7 @@ func TestUsageLimits(t *testing.T) {
 		{Name: "docs", keyPolicy: keyPolicy{Role: "reader", Issuer: "ci", Namespaces: patterns{"docs"}}},
 		{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}},
 	}
-	ring := newKeyRing(keys, nil)
+	ring := newTestRing(keys)
 	u := newUsageLog()
 	start := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	u.record(ring.keys[2].caller, []string{"shop"}, everyKey, "10.0.0.1", start, false)
@@ -281,15 +281,15 @@ func TestUsageLimits(t *testing.T) {
 		t.Errorf("got %d reads of docs, last used %v; want a use without reads", len(docs.Reads), docs.LastUsed["docs"])
 	}
 
-	u.prune(keys[:2])
+	u.prune(ring.keys[:2])
 	if sum := query("ana"); len(sum.Reads) != 1 || !slices.Equal(slices.Sorted(maps.Keys(sum.LastUsed)), []string{"ci", "docs"}) {
 		t.Errorf("after removing ana: got %+v, want her read but not her last use", sum)
 	}
 	for i := range maxRevokedKeys {
-		gone := newKeyRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}}, nil)
+		gone := newTestRing([]apiKey{{Name: fmt.Sprint("gone", i), keyPolicy: keyPolicy{Role: "reader"}}})
 		u.record(gone.keys[0].caller, []string{"shop"}, everyKey, "", start.Add(time.Hour), false)
 	}
-	u.prune(keys[:2])
+	u.prune(ring.keys[:2])
 	if query("ana").Reads != nil || query("gone0").Reads == nil || query("ci").Reads == nil {
 		t.Error("want only the reads of the removed API key that was used least recently to be dropped")
 	}
@@ -404,7 +404,7 @@ func TestUsageSavedPeriodically(t *testing.T) {
 	t.Parallel()
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	synctest.Test(t, func(t *testing.T) {
-		u, ring := newUsageLog(), newKeyRing([]apiKey{{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}}, nil)
+		u, ring := newUsageLog(), newTestRing([]apiKey{{Name: "ana", keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}})
 		u.load(dir, log)
 		go u.saveEvery(t.Context(), time.Minute, dir, log)
 		for _, ns := range []string{"first", "second"} {

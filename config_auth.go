@@ -126,7 +126,7 @@ func (c *config) validateAPIKeys() error {
 
 // An apiKey is a named credential with a policy. Only the digest of its secret is kept. Keys
 // created through the API are stored as this JSON. Keys from the configuration file (see keyConfig)
-// bootstrap a cluster; the API lists them but cannot change them.
+// bootstrap a cluster; the API lists and revokes them, but cannot change them.
 type apiKey struct {
 	Name string `json:"name"`
 	keyPolicy

@@ -97,6 +97,13 @@ func configKeys(keys ...keyConfig) []apiKey {
 	return c.apiKeys()
 }
 
+func newTestRing(keys []apiKey) *keyRing { return newKeyRing(newRingKeys(keys, nil), nil) }
+
+// setKeys replaces the key ring, as a reload would.
+func (a *authenticator) setKeys(keys []apiKey) {
+	a.setRing(newKeyRing(newRingKeys(keys, a.ring.Load().keys), nil))
+}
+
 // otherSecret is a valid secret that test clusters do not have initially.
 const otherSecret = "8d1f0c6a4be27395d08a1c5e7f3b6294c7e0a9d85b1432f6e4a7c8905d6b1f23"
 

@@ -5,6 +5,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -144,7 +145,7 @@ func (s *server) deleteNode(c *request) error {
 	if err != nil {
 		return err
 	}
-	_, release, err := s.lockMembership(c)
+	ctx, release, err := s.lockMembership(c)
 	if err != nil {
 		return err
 	}
@@ -178,6 +179,7 @@ func (s *server) deleteNode(c *request) error {
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 	n.log.Info("node removed", "member", id)
+	n.members.notifyRemoved(ctx, m)
 	return c.sendNoContent(http.StatusNoContent)
 }
 
@@ -368,7 +370,7 @@ func (s *server) getBackup(c *request) error {
 		if err != nil {
 			return err
 		}
-		if err := c.reauthorize(); err != nil {
+		if err := cmp.Or(c.reauthorize(), s.checkMember()); err != nil {
 			return err
 		}
 		select {

@@ -45,6 +45,7 @@ func BenchmarkScaling(b *testing.B) {
 		{"undo/events", 20_000, prepareHistory("undo", "web", "2", "-y")},
 		{"run/secrets", 50, prepareRun},
 		{"authenticate/api-keys", 1000, prepareAuthenticate},
+		{"key-change/api-keys", 300, prepareKeyChange},
 	} {
 		b.Run(job.name, func(b *testing.B) {
 			size, runs := job.size, 5
@@ -265,7 +266,7 @@ func prepareAuthenticate(b *testing.B, size int) func() time.Duration {
 	for i := range size {
 		keys = append(keys, keyConfig{Key: fmt.Sprint("key-", i), Name: fmt.Sprint("user", i), Role: "reader"})
 	}
-	ring := newKeyRing(configKeys(keys...), nil)
+	ring := newTestRing(configKeys(keys...))
 	r := newAdminRequest(b.Context(), "/", "X-API-Key", keys[size-1].Key)
 	return func() time.Duration {
 		const requests = 1000
@@ -276,6 +277,24 @@ func prepareAuthenticate(b *testing.B, size int) func() time.Duration {
 			}
 		}
 		return time.Since(start) / requests
+	}
+}
+
+func prepareKeyChange(b *testing.B, size int) func() time.Duration {
+	n := startCluster(b, 1).nodes[0]
+	for i := range size {
+		n.addKey(b, fmt.Sprint("user", i), "reader")
+	}
+	return func() time.Duration {
+		const changes = 50
+		start := time.Now()
+		for i := range changes {
+			body := fmt.Sprintf(`{"role":"reader","principal":"user0-%d"}`, i)
+			if resp := n.request(b, "PUT", "/api/v1/keys/user0", body); resp.status != http.StatusOK {
+				b.Fatal(resp)
+			}
+		}
+		return time.Since(start) / changes
 	}
 }
 
@@ -298,6 +317,14 @@ func TestScalingAllocations(t *testing.T) {
 			rules.Changes = append(rules.Changes, change{fmt.Sprintf("...rule/ns%06d/hosts", i), new(fmt.Sprint("age1", i)), "string"})
 		}
 		ts.apply(&command{Op: opShare}, rules)
+		setAPIKey := func(name string) *command {
+			return &command{Op: opKey, KeyName: name, NewKey: keyConfig{Key: generateAPIKey(), Name: name, Role: "reader"}.apiKey()}
+		}
+		var apiKeys []*command
+		for i := range size {
+			apiKeys = append(apiKeys, setAPIKey(fmt.Sprint("user", i)))
+		}
+		ts.apply(apiKeys...)
 
 		s := newReadOnlyServer(ts)
 		inStore := func(f func(*view)) func() {
@@ -316,6 +343,10 @@ func TestScalingAllocations(t *testing.T) {
 				v.copyChanges(nsRevision{"web", latestRevision}, nsRevision{"web", 1}, []string{"a"}, "", true)
 			}),
 			"set": inStore(func(v *view) { _ = slices.Collect(v.entriesByVariable("web", []string{"K000001"})) }),
+			"change an API key": func() {
+				ts.apply(setAPIKey("user0"))
+				s.auth.loadAppliedKeys()
+			},
 			"revert": func() {
 				ts.apply(&command{Op: "revert", Revert: next})
 				next++

@@ -479,7 +479,7 @@ func TestKeygen(t *testing.T) {
 		if err != nil || seen[key] {
 			t.Fatalf("%s: %v", line, err)
 		}
-		caller, err := newKeyRing(c.apiKeys(), nil).authenticate(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
+		caller, err := newTestRing(c.apiKeys()).authenticate(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
 		if err != nil || caller.principal != "who@where" || caller.canSomewhere(roleAdmin) {
 			t.Errorf("authenticate: got %+v, %v, want the reader who@where", caller, err)
 		}

@@ -31,6 +31,7 @@ import (
 // node ID. The dialer then sends a line with the protocol and the ID of the node it wants, such as
 // "raft node2" or "http node2". The listener replies with a zero byte, or closes the connection if
 // it is a different node. The dialer thus knows that it reached the right node before sending data.
+// Without a secret, the listener may first send a challenge; see raft_admission.go.
 type network struct {
 	id        string
 	ln        net.Listener
@@ -212,6 +213,9 @@ var errRaftNotStarted = errors.New("raft has not started yet")
 // requested protocol.
 func (nw *network) acceptHandshake(c *peerConn) (queue chan net.Conn, err error) {
 	queue, err = c.serverHandshake()
+	if err == nil && c.keyring == nil {
+		err = c.admit()
+	}
 	nw.mu.Lock()
 	nw.handshaking = slices.DeleteFunc(nw.handshaking, func(o net.Conn) bool { return o == c.raw })
 	nw.mu.Unlock()
@@ -432,7 +436,7 @@ func (c *peerConn) clientHandshake(ctx context.Context, protocol, id string) err
 	if _, err := fmt.Fprintf(c.Conn, "%s %s\n", protocol, id); err != nil {
 		return err
 	}
-	if _, err := io.ReadFull(c.Conn, make([]byte, 1)); err != nil {
+	if err := c.awaitAdmission(id); err != nil {
 		return err
 	}
 	if !stop() {

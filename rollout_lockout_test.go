@@ -136,7 +136,7 @@ func TestLockOutFollowsLastKey(t *testing.T) {
 	p.key = c.putAPIKey("next", `{"role":"reader","principal":"web"}`)
 	p.until(func(groupView) bool { return true })
 	eventually(t, waitTimeout, func() error {
-		id := newKeyRing([]apiKey{{Digest: hashKey(p.key)}}, nil).keys[0].id
+		id := newTestRing([]apiKey{{Digest: hashKey(p.key)}}).keys[0].id
 		if !strings.Contains(text(t, filepath.Join(n.data, "state.db")), id) {
 			return errors.New("the store lacks the last API key")
 		}
@@ -228,7 +228,7 @@ func (w *expiryWorld) changeLeader() {
 func (w *expiryWorld) step() {
 	time.Sleep(time.Second)
 	g := w.group
-	ring := newKeyRing(w.key.versions(time.Now()), nil)
+	ring := newTestRing(w.key.versions(time.Now()))
 	who, err := ring.authenticate(&http.Request{Header: http.Header{"X-Api-Key": {expirySecret}}})
 	isAdmitted := err == nil
 	if !w.token.IsZero() {

@@ -92,7 +92,7 @@ export async function accessView(route, signal) {
 
 function keyRow(key, all, unused) {
   const {name, principal, role, issuer, claims, lastUsed, notAfter, source, through} = key
-  const isExpired = Date.parse(notAfter) < Date.now()
+  const isExpired = Date.parse(notAfter) < Date.now(), isEditable = source !== 'file' && !through
   const claimList = Object.entries(claims ?? {}).map(claim => claim.join('=')).join(', ')
   return h('tr',
     h('th', {scope: 'row'}, mono(name), principal !== name && h('p.hint', 'used by ' + principal)),
@@ -103,10 +103,12 @@ function keyRow(key, all, unused) {
       lastUsed ? ago(lastUsed) : h('span.muted', unused)),
     recordCell('Expires',
       !notAfter ? h('span.muted', 'never') : isExpired ? badge('expired', 'warning') : longDate(notAfter)),
-    h('td.actions', source === 'file' ? h('span.hint', 'Defined in the configuration file') : h('div.row',
-      !through && button('Edit…', () => editKey(key), {kind: 'small', 'data-row': true, 'aria-label': 'Edit ' + name}),
+    h('td.actions', h('div.row',
+      source === 'file' && h('span.hint', 'Defined in the configuration file'),
+      isEditable &&
+        button('Edit…', () => editKey(key), {kind: 'small', 'data-row': true, 'aria-label': 'Edit ' + name}),
       button('Revoke…', () => revoke(key, all),
-        {kind: 'small danger', 'data-row': !!through, 'aria-label': 'Revoke ' + name}))))
+        {kind: 'small danger', 'data-row': !isEditable, 'aria-label': 'Revoke ' + (name || principal)}))))
 }
 
 const splitList = text => text.split(/[\s,]+/).filter(Boolean)

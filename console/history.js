@@ -2,7 +2,7 @@
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
-import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff,
+import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff, revokedName,
   describeTrimmed} from './changes.js'
 import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
@@ -291,7 +291,9 @@ export async function historyView(route, signal) {
 
 function eventRow(event, nameOf) {
   const {action, namespace, key} = event
-  if (!isConfigEvent(event)) return [h('p', eventDiff(event)), action.startsWith('key.') && policyDiff(event)]
+  if (!isConfigEvent(event)) {
+    return [h('p', eventDiff(event)), action.startsWith('key.') && !revokedName(event) && policyDiff(event)]
+  }
   return h('div.diff-row', h('a.key', {href: href(namespace, key)}, settingName(namespace, key)),
     eventDiff(event, nameOf))
 }

@@ -107,15 +107,19 @@ async function remainingSteps(revoked, others) {
   ].filter(Boolean)
 }
 
-/** Reviews the revocation of one of the listed API keys. */
+/** Returns the name of an API key. One in the configuration file may have only a principal. */
+const nameOf = ({name, principal}) => name || principal
+
+/** Reviews the revocation of one of the listed API keys, and of any others with its name. */
 export function revoke(key, all) {
-  const {name, principal, issuer, through} = key
+  const {principal, issuer, through} = key, name = nameOf(key)
+  const namesakes = all.filter(other => nameOf(other) === name)
   const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
   const reads = pending('reads'), checklist = pending('checklist')
   getList('/readers', {apiKey: name}).then(
     list => fill(reads, readersList(list, 'namespace')),
     ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
-  const isDone = remainingSteps(key, all.filter(other => other !== key)).then(steps => {
+  const isDone = remainingSteps(key, all.filter(other => !namesakes.includes(other))).then(steps => {
     fill(checklist, steps.length ? h('ol.checklist', steps)
       : h('p.muted',
         `Nothing: ${principal} has no running instance, no sharing rule under that name, and no other API key.`))
@@ -131,14 +135,19 @@ export function revoke(key, all) {
       h('p', through
         ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
         : 'The API key stops working immediately. This cannot be undone.'),
+      namesakes.length > 1 && h('p', `${namesakes.length} API keys have this name, and all of them will be revoked.`),
+      namesakes.some(({source}) => source === 'file') &&
+        h('p', 'Afterwards, delete it from the configuration file of every node, and reload them.'),
       remaining,
       h('section', h('h3', 'What it has read'), reads),
     ],
-    request: {method: 'DELETE', path: '/keys/' + name}, confirmation: 'Revoked API key ' + name,
-    async onSaved() {
-      if (await isDone) return
-      const title = ['Revoked API key ', mono(name)]
-      openDialog({title, isWide: true, body: remaining, actions: submitButton('Close')})
+    request: {method: 'DELETE', path: '/keys/' + encodeURIComponent(name)},
+    confirmation: 'Revoked API key ' + name,
+    async onSaved(_body, _request, headers) {
+      const note = headers?.get('Confman-Note')
+      if (await isDone && !note) return
+      const title = ['Revoked API key ', mono(name)], body = [note && callout('warning', note + '.'), remaining]
+      openDialog({title, isWide: true, body, actions: submitButton('Close')})
     },
   })
 }
