@@ -125,7 +125,7 @@ func TestHungWrite(t *testing.T) {
 			fmt.Fprint(w, "{}")
 		})
 		start := time.Now()
-		err := c.deleteAPIKey(t.Context(), "ci")
+		_, err := c.deleteAPIKey(t.Context(), "ci")
 		if took := time.Since(start); err == nil || writes.Load() != 1 || took != failoverTimeout+defaultSettleTime {
 			t.Errorf("got %v after %d writes and %v", err, writes.Load(), took)
 		}

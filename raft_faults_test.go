@@ -1493,3 +1493,44 @@ func TestDistantReplica(t *testing.T) {
 		t.Errorf("got %q, want v", got)
 	}
 }
+
+// TestRevocationWhileLeaderIsPaused sends a dry run and a write to a paused leader. Its successor revokes
+// their API key, and changes the value.
+func TestRevocationWhileLeaderIsPaused(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, fastElections)
+	c.nodes[0].put(t, "app", "k", "before")
+	key := c.putAPIKey("leaver", `{"role":"admin"}`)
+	leader, followers := c.roles()
+	leader.pause()
+	waiting := map[string]*rawConn{}
+	for _, query := range []string{"", "?dry-run"} {
+		waiting[query] = newRawConn(t, leader)
+		waiting[query].send("PUT", keyPath("app", "k")+query, `{"value":"the leaver's"}`, "X-API-Key", key)
+	}
+	successor := waitForLeader(t, followers)
+	newShell(t, adminKey, successor).mustRun("key", "rm", "leaver")
+	successor.put(t, "app", "k", "after the revocation")
+
+	leader.resume()
+	for query, conn := range waiting {
+		if resp, err := conn.response(); err != nil || resp.status < 400 || strings.Contains(string(resp.body), "after the revocation") {
+			t.Errorf("PUT%s: got %v (%v), want a refusal", query, resp, err)
+		}
+	}
+	c.waitReady()
+	checkNoWriteAfterRevocation(t, c.leader())
+}
+
+// TestRemovalWhileStopped checks that a node that has missed its removal finds out when it starts.
+func TestRemovalWhileStopped(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	followers[0].stop()
+	newShell(t, adminKey, leader).mustRun("node", "rm", followers[0].id)
+	followers[0].start()
+	followers[0].waitForStatus(t, http.StatusServiceUnavailable, "removed")
+	awaitAccess(t, adminKey, http.StatusServiceUnavailable, followers[0])
+	followers[0].stop()
+}

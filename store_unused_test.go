@@ -318,7 +318,7 @@ func TestReloadRetiresAdminKey(t *testing.T) {
 	m.storeValue("mine")
 	m.copyClusterFile()
 	m.reload()
-	if !defaultConfig().ranUnconfigured(m.data) {
+	if !readDirStatus(m.data, nil).ranUnconfigured() {
 		t.Error("a reload of the cluster's file has made the directory that of the cluster's node1")
 	}
 
