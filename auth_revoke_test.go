@@ -61,7 +61,9 @@ func TestRevokeFileKey(t *testing.T) {
 
 	down.start()
 	awaitAccess(t, secrets[down.id], http.StatusOK, down)
-	s.mustRun("key", "rm", name)
+	if code, _, stderr := s.run("", "key", "rm", name); code != 0 || strings.Contains(stderr, "did not") {
+		t.Errorf("once every node is up: got exit code %d and %q, want success", code, stderr)
+	}
 	awaitAccess(t, secrets[down.id], http.StatusUnauthorized, down)
 	s.waitForStatusOutput(0, `^`+down.id+` .*revoked.*`+name)
 
@@ -87,9 +89,7 @@ func TestRevokeFileKey(t *testing.T) {
 	})
 	leader.start()
 	awaitAccess(t, "cm_new", http.StatusOK, leader)
-	if resp := mustDo(t, "GET", leader.url+keyPath("app", "k")+"?stale", revoked[0], ""); resp.status < 400 {
-		t.Errorf("after a restart: got %v, want a refusal", resp)
-	}
+	awaitAccess(t, revoked[0], http.StatusUnauthorized, leader)
 
 	c.writeNodeConfigs(func(*node, map[string]any) {})
 	leader.reload()
@@ -136,9 +136,9 @@ func TestRevokeGeneratedKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newShell(t, strings.TrimSpace(string(generated)), n)
-	second := strings.TrimSpace(s.mustRun("key", "add", "second", "-role", "admin"))
+	second := strings.TrimSpace(s.wantExit(0, "", "key add second -role admin"))
 	newShell(t, second, n).mustFail(1, "admin.key", "key", "rm", "admin")
-	s.mustRun("key", "rm", "second")
+	s.wantExit(0, "", "key rm second")
 }
 
 // TestRemovedNodeServesNothing checks every read of a node that has been removed, as an admin of its own

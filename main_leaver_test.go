@@ -99,12 +99,15 @@ func (s *succession) logIn(h *host) {
 func (s *succession) replaceOperators() {
 	generated := strings.Split(strings.TrimSpace(s.root.run(s.blockWith("docs/recovery.md", "confman -keygen"))), "\n")
 	writeFile(s.t, s.share("safe/successor.apikey"), generated[0])
-	filter := `.Auth.ApiKeys = [` + generated[1] + ` + {Name: "successor", Role: "admin"} | del(.Principal)]`
+	filter := `.Auth.ApiKeys += [` + generated[1] + ` + {Name: "successor", Role: "admin"} | del(.Principal)]`
 	s.editFiles(filter, s.nodes[:2]...)
 	s.logIn(s.nodes[0])
 	s.root.retry("confman status | grep '^node3 .*Auth'")
 	s.editFiles(filter, s.nodes[2])
 	s.logIn(s.nodes[2])
+	s.root.run("confman key rm operators")
+	s.root.retry("confman status | grep '^node3 .*operators'")
+	s.editFiles(`del(.Auth.ApiKeys[0])`, s.nodes...)
 	s.root.awaitCluster(3)
 	s.root.run("confman key rm bo")
 }

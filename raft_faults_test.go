@@ -1509,7 +1509,7 @@ func TestRevocationWhileLeaderIsPaused(t *testing.T) {
 		waiting[query].send("PUT", keyPath("app", "k")+query, `{"value":"the leaver's"}`, "X-API-Key", key)
 	}
 	successor := waitForLeader(t, followers)
-	newShell(t, adminKey, successor).mustRun("key", "rm", "leaver")
+	newShell(t, adminKey, successor).wantExit(0, "", "key rm leaver")
 	successor.put(t, "app", "k", "after the revocation")
 
 	leader.resume()
