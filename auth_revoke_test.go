@@ -4,11 +4,13 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"regexp"
 	"slices"
@@ -325,6 +327,60 @@ func TestWritesDuringRevocation(t *testing.T) {
 		stop()
 	}
 	checkNoWriteAfterRevocation(t, n)
+}
+
+// A waitHook is a context that calls a function when a wait with a timeout is derived from it.
+type waitHook struct {
+	context.Context
+	onWait func()
+}
+
+func (h waitHook) Deadline() (time.Time, bool) {
+	h.onWait()
+	return h.Context.Deadline()
+}
+
+// TestChangeWhileWriteWaits revokes or restricts an API key while its write waits for the read index.
+// Neither the result of a dry run nor a refusal may show the state after that.
+func TestChangeWhileWriteWaits(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		path, body, ifMatch string
+		keeps               patterns // nil for a revocation
+		want                int
+	}{
+		{keyPath("app", "k") + "?dry-run", `{"value":"x"}`, "", nil, http.StatusUnauthorized},
+		{"/api/v1/config/app?from=other", "", `"99"`, nil, http.StatusUnauthorized},
+		{"/api/v1/config/other?from=app&dry-run", "", "", patterns{"other"}, http.StatusServiceUnavailable},
+		{keyPath("app", "k") + "?dry-run", `{"value":"x"}`, "", patterns{"other"}, http.StatusForbidden},
+	} {
+		ts := newTestStore(t, t.TempDir())
+		key := keyConfig{Key: wrongKey, Name: "leaver", Role: "admin"}.apiKey()
+		for _, cmd := range []*command{
+			setCommand("app", "k", "before"), setCommand("other", "k", "before"), {Op: opKey, KeyName: key.Name, NewKey: key},
+		} {
+			ts.apply(cmd)
+		}
+		s := newReadOnlyServer(ts)
+		s.cfg.Cluster.RequestTimeout = 60_000
+		startInmemLeader(t, s.node)
+		change := &command{Op: opKey, KeyName: key.Name}
+		if tc.keeps != nil {
+			change.NewKey = keyConfig{Key: wrongKey, Name: key.Name, Role: "admin", Namespaces: tc.keeps}.apiKey()
+		}
+
+		ctx := waitHook{t.Context(), sync.OnceFunc(func() { ts.apply(change, setCommand("app", "k", "afterwards")) })}
+		r := httptest.NewRequestWithContext(ctx, "PUT", tc.path, strings.NewReader(tc.body))
+		r.Header.Set("X-API-Key", wrongKey)
+		if tc.ifMatch != "" {
+			r.Header.Set("If-Match", tc.ifMatch)
+		}
+		rec := httptest.NewRecorder()
+		s.ServeHTTP(rec, r)
+		if rec.Code != tc.want || strings.Contains(rec.Body.String(), "afterwards") {
+			t.Errorf("PUT %s: got %d %s, want %d", tc.path, rec.Code, rec.Body, tc.want)
+		}
+	}
 }
 
 // TestRevocationSchedules revokes API keys of the files among stale files, reloads, restarts, partitions,
