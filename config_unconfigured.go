@@ -14,8 +14,9 @@
 // "Discarded" means that -restore, or a start with API keys, empties the directory if nothing is
 // stored in it; see discardUnusedData. -restore also does that in dirClaimed.
 //
-// A reload leads to dirRetired instead if the server has stored something and keeps its nodes, and
-// from dirClaimed to dirConfigured. readDirStatus is the only function that derives the state.
+// A reload with API keys leads to dirRetired instead if the server has stored something and keeps
+// its nodes. Such a reload and init each delete one file, so together they lead to dirConfigured.
+// readDirStatus is the only function that derives the state.
 
 package main
 
