@@ -6,9 +6,13 @@
 // start Raft until it knows whether it belongs to a new cluster, which starts with the same members
 // everywhere, or to a cluster with data, whose leader must demote it first (membership.handleJoin).
 //
-// To tell the two apart, each directory has a random number, its identity. A node that bootstraps a
-// cluster records the identities of the directories that were empty at the time. A peer that
-// presents one of them has never held data, so it may still bootstrap the same cluster.
+// A new cluster forms only when every listed node responds and is empty, because a silent one may
+// hold the data. If every node has lost its directory, only Cluster.Join prevents a new cluster.
+//
+// Nodes do not bootstrap at the same instant, so each directory has a random number, its identity. A
+// node that bootstraps a cluster records the identities of the directories that were empty at the
+// time. A peer that presents one of them has never held data, so it may still bootstrap the same
+// cluster.
 
 package main
 
@@ -43,7 +47,6 @@ func (n *raftNode) startEmpty() error {
 type bootstrapper struct {
 	node    *raftNode
 	started time.Time
-	sawData bool // a peer had data in an earlier survey
 }
 
 // run returns when Raft may start: the node has bootstrapped a new cluster, or the leader of the
@@ -57,7 +60,6 @@ func (b *bootstrapper) run() error {
 		case bootstrapCluster:
 			return b.bootstrap(s)
 		case joinCluster:
-			b.sawData = true
 			term, index, err := b.node.peers.requestJoin(s.statuses)
 			if index > 0 {
 				b.node.log.Info("joining the cluster as a nonvoter")
@@ -91,39 +93,29 @@ func (b *bootstrapper) join(term, index uint64) error {
 	return b.node.identity.recordStart(nil, index)
 }
 
-// bootstrapGrace is how long an empty node waits for all of its peers before a quorum is enough.
+// bootstrapGrace is how long a running peer may take to make itself known.
 const bootstrapGrace = 3 * time.Second
 
 // A survey is the input to an empty node's decision whether to bootstrap, join or wait.
 type survey struct {
-	joinOnly     bool                  // -join or Cluster.Join forbids bootstrapping
-	requireAll   bool                  // Cluster.Bootstrap is "all"
-	contacted    bool                  // a node recently dialed this one as a member of its cluster
-	graceExpired bool                  // the peers have had enough time to respond
-	sawData      bool                  // a peer had data in an earlier survey
-	configured   []string              // the IDs in Cluster.Nodes, including this node's
-	statuses     map[string]nodeStatus // by ID, for the configured nodes that responded
-	otherData    []string              // see findOtherData
+	joinOnly   bool                  // -join or Cluster.Join forbids bootstrapping
+	contacted  bool                  // a node recently dialed this one as a member of its cluster
+	configured []string              // the IDs in Cluster.Nodes, including this node's
+	statuses   map[string]nodeStatus // by ID, for the configured nodes that responded
+	otherData  []string              // see findOtherData
 }
 
 // survey asks the configured nodes whether they have data.
 func (b *bootstrapper) survey() survey {
 	grace := max(bootstrapGrace, 3*b.node.electionTimeout())
 	cfg, configured := b.node.cfg, b.node.members.configured()
-	s := survey{
-		joinOnly:   cfg.join,
-		requireAll: cfg.Cluster.Bootstrap == bootstrapAll,
-		sawData:    b.sawData,
-		configured: memberIDs(configured),
-	}
+	s := survey{joinOnly: cfg.join, configured: memberIDs(configured)}
 	s.otherData = findOtherData(cfg.Storage.DataPath, s.configured)
 
 	// The order of these two lines matters. A node bootstraps before it dials its members, so if a
 	// configured node has dialed, the status that it reports afterwards shows its cluster.
 	s.contacted = time.Since(time.Unix(0, b.node.network.lastEarlyDial.Load())) < grace
 	s.statuses = b.node.peers.statuses(b.node.ctx, configured)
-
-	s.graceExpired = time.Since(b.started) > grace
 	return s
 }
 
@@ -171,6 +163,10 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 			peerBootstrapped = true
 		}
 	}
+	if s.joinOnly && len(s.configured) == 1 {
+		return waitForPeers, "the data directory is empty, and Cluster.Join keeps this server from starting without data; " +
+			s.missingDataAdvice() + "; if the data is lost, restore a backup, or remove Cluster.Join to start empty"
+	}
 	allResponded := len(s.statuses) == len(s.configured)
 	if s.joinOnly && allResponded {
 		return waitForPeers, "started with -join or Cluster.Join, but every node is empty; " +
@@ -185,30 +181,19 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 			"list that cluster's nodes, or start the listed ones"
 	}
 
-	// No node that responded has older data. Any that has bootstrapped did so with the same
-	// members.
-	quorumResponded := len(s.statuses) > len(s.configured)/2
-	needsAll := s.requireAll || s.sawData
-	mayStopWaiting := s.graceExpired || peerBootstrapped
-	quorumSuffices := quorumResponded && !needsAll && mayStopWaiting
-	if allResponded || quorumSuffices {
-		return bootstrapCluster, ""
-	}
-	if s.sawData {
-		return waitForPeers, "the data directory is empty, but another node had data; waiting for all nodes to respond"
-	}
-	if s.requireAll {
+	if !allResponded {
 		silent := slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
-		return waitForPeers, fmt.Sprintf(`the data directory is empty, and Cluster.Bootstrap is "all": waiting for %s; %s`,
+		return waitForPeers, fmt.Sprintf("the data directory is empty, and a new cluster needs every listed node: waiting for %s; %s",
 			strings.Join(silent, ", "), s.missingDataAdvice())
 	}
-	return waitForPeers, "the data directory is empty; waiting for the other nodes to report whether they have data"
+	// No node has older data. Any that has bootstrapped did so with the same members.
+	return bootstrapCluster, ""
 }
 
 // bootstrap initializes Raft with all configured nodes as voters, exactly as its peers do.
 func (b *bootstrapper) bootstrap(s survey) error {
 	configured := memberIDs(b.node.members.configured())
-	b.node.log.Info("bootstrapping a new cluster", "empty", len(s.statuses), "nodes", len(configured))
+	b.node.log.Info("bootstrapping a new cluster", "nodes", len(configured))
 	if b.node.cfg.file != "" {
 		b.node.log.Warn("the data directory was empty; "+s.missingDataAdvice(), "directory", b.node.disk.dir)
 	}

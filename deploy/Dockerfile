@@ -8,7 +8,7 @@ RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -o /out/confman . && mkdir /out/data
 # Default configuration: a single node that generates its own admin key.
-RUN echo '{"Cluster": {"Bootstrap": "all", "Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}], "Listen": "0.0.0.0"}}' >/out/confman.json
+RUN echo '{"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}], "Listen": "0.0.0.0"}}' >/out/confman.json
 
 FROM scratch
 COPY --from=build /out/confman /usr/local/bin/confman
