@@ -509,27 +509,21 @@ func TestBootstrapDecision(t *testing.T) {
 		want     bootstrapAction
 		reason   string
 	}{
-		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
-		{"alone after the grace period", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
-		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for the other nodes"},
-		{"two after the grace period", survey{graceExpired: true}, []nodeStatus{empty, empty, {}}, bootstrapCluster, ""},
-		{"two after the grace period, and the third one had data", survey{graceExpired: true, sawData: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "had data"},
-		{"one has started, and the third one had data", survey{sawData: true}, []nodeStatus{empty, started, {}}, waitForPeers, "had data"},
-		{"all, and one had data", survey{sawData: true}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
+		{"alone", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "node2, node3"},
+		{"two", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "node3"},
+		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, waitForPeers, "node3"},
 		{"all", survey{}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
-		{"all, and one is ahead", survey{}, []nodeStatus{empty, formed, empty}, bootstrapCluster, ""},
-		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, bootstrapCluster, ""},
-		{"Bootstrap all, two after the grace period", survey{requireAll: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for node3"},
-		{"Bootstrap all, one has started", survey{requireAll: true}, []nodeStatus{empty, started, {}}, waitForPeers, "waiting for node3"},
-		{"Bootstrap all, peers are bootstrapping", survey{requireAll: true}, []nodeStatus{empty, started, formed}, bootstrapCluster, ""},
-		{"Bootstrap all, one has data", survey{requireAll: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
-		{"Bootstrap all, -join", survey{requireAll: true, joinOnly: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
-		{"one has data", survey{graceExpired: true}, []nodeStatus{empty, empty, data}, joinCluster, "node3 has data"},
+		{"all, and the others are ahead", survey{}, []nodeStatus{empty, started, formed}, bootstrapCluster, ""},
+		{"a single server", survey{}, []nodeStatus{empty}, bootstrapCluster, ""},
+		{"a single server with Join", survey{joinOnly: true}, []nodeStatus{empty}, waitForPeers, "Cluster.Join"},
+		{"a single server with Join and a new ID", survey{joinOnly: true, otherData: []string{"/data/old"}}, []nodeStatus{empty}, waitForPeers, "/data/old"},
+		{"one has data", survey{}, []nodeStatus{empty, empty, data}, joinCluster, "node3 has data"},
+		{"one has data, one is silent", survey{}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 		{"one has data, one is bootstrapping", survey{contacted: true}, []nodeStatus{empty, started, data}, joinCluster, "node3 has data"},
-		{"dialed by an unlisted node", survey{contacted: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
+		{"dialed by an unlisted node", survey{contacted: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
 		{"dialed by a listed node", survey{contacted: true}, []nodeStatus{empty, started, empty}, bootstrapCluster, ""},
-		{"-join, all are empty", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "every node is empty"},
-		{"-join, one is silent", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "has data"},
+		{"-join, all are empty", survey{joinOnly: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "every node is empty"},
+		{"-join, one is silent", survey{joinOnly: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "has data"},
 		{"-join, one is bootstrapping", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
 		{"-join, one has data", survey{joinOnly: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 	} {
@@ -601,7 +595,7 @@ func TestEmptyBesideOtherData(t *testing.T) {
 // about the empty directory.
 func emptyStartWarning(t *testing.T, dataPath string, ids []string) string {
 	t.Helper()
-	c := newCluster(t, len(ids), withConfig("Storage", "DataPath", dataPath), withConfig("Cluster", "Bootstrap", "all"))
+	c := newCluster(t, len(ids), withConfig("Storage", "DataPath", dataPath))
 	var rows []any
 	for i, n := range c.nodes {
 		n.id = ids[i]
@@ -625,11 +619,11 @@ func emptyStartWarning(t *testing.T, dataPath string, ids []string) string {
 	return warnings[0]
 }
 
-// TestBootstrapAll checks that two nodes that lost their data wait for the third instead of
+// TestEmptyQuorumWaits checks that two nodes that lost their data wait for the third instead of
 // forming a second cluster.
-func TestBootstrapAll(t *testing.T) {
+func TestEmptyQuorumWaits(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, fastElections, withConfig("Cluster", "Bootstrap", "all"))
+	c := startCluster(t, 3, fastElections)
 	c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
 	c.stop()
@@ -639,8 +633,9 @@ func TestBootstrapAll(t *testing.T) {
 		n.start()
 	}
 	for _, n := range empty {
-		n.waitForStatus(t, http.StatusServiceUnavailable, `Cluster.Bootstrap is "all": waiting for node3;`)
+		n.waitForStatus(t, http.StatusServiceUnavailable, "waiting for node3;")
 	}
+	newShell(t, adminKey, empty...).waitForStatusOutput(1, `^node1 .*node3`)
 	survivor.start()
 	for _, n := range empty {
 		n.waitForStatus(t, http.StatusServiceUnavailable, "node node3 has data")

@@ -125,13 +125,33 @@ func (m *machine) storeValue(value string) {
 	m.tb.Helper()
 	m.awaitPackageServer()
 	// After a reload, the server has the cluster's API keys.
-	for _, key := range []string{m.generatedKey(), adminKey} {
+	for _, key := range []string{strings.TrimSpace(textIfExists(m.packageDir(adminKeyFile))), adminKey} {
 		resp, err := do("PUT", m.packaged.url+keyPath("mine", "k"), key, `{"value":"`+value+`"}`)
 		if err == nil && resp.status < 300 {
 			return
 		}
 	}
 	m.tb.Fatalf("cannot write to the package's server on %s", m.id)
+}
+
+// localShell returns a shell in whose directory the machine's server seems to have been started.
+func (m *machine) localShell(t *testing.T) *shell {
+	t.Helper()
+	s := newHomeShell(t)
+	if err := os.Symlink(m.dataPath, filepath.Join(s.dir, "data")); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// runInit runs init without TLS on the machine's file, and returns the first API key.
+func (m *machine) runInit(t *testing.T, addresses string) string {
+	t.Helper()
+	s := m.localShell(t)
+	s.writeText(configFileName, text(t, m.file))
+	key := s.wantExit(0, "", "init -http "+addresses)
+	writeFile(t, m.file, text(t, filepath.Join(s.dir, configFileName)))
+	return strings.TrimSpace(key)
 }
 
 // runOnce runs the service's command with more arguments.
@@ -178,6 +198,7 @@ func TestUnusedDataIsDiscarded(t *testing.T) {
 	for name, prepare := range map[string]func(*machine){
 		"clean stop":    func(m *machine) { m.stop() },
 		"power failure": (*machine).failPower,
+		"refused write": func(m *machine) { m.localShell(t).wantExit(1, "", "key rm nobody", "nobody") },
 		"reload": func(m *machine) {
 			m.copyClusterFile()
 			m.reload()
@@ -193,14 +214,20 @@ func TestUnusedDataIsDiscarded(t *testing.T) {
 		"deleted admin key": func(m *machine) { removeAll(t, m.packageDir(adminKeyFile)) },
 		"killed while discarding": func(m *machine) {
 			m.kill()
-			removeAll(t, m.packageDir("state.db"), m.packageDir("state.mark"), m.packageDir("snapshots"), m.packageDir(identityFile))
+			writeFile(t, m.packageDir("raft.db"), "")
+			removeAll(t, m.packageDir("state.mark"))
 		},
 	} {
 		t.Log(name)
 		m := newUnusedMachine(t)
+		before := identityIn(m.data)
 		prepare(m)
 		m.copyClusterFile()
 		m.restart()
+		m.awaitStart()
+		if identityIn(m.data) == before {
+			t.Fatalf("%s: the directory was kept", name)
+		}
 		m.waitForStatus(t, http.StatusServiceUnavailable, "-join")
 		if address := text(t, m.packageDir(addressFile)); address != "" {
 			t.Errorf("%s: the directory still has the address %q of an unconfigured server", name, address)
@@ -217,6 +244,14 @@ func TestUsedDataIsKept(t *testing.T) {
 		"only the log has the change": func(m *machine) {
 			m.storeValue(value)
 			m.failPower()
+		},
+		"the store has not applied the change": func(m *machine) {
+			m.kill()
+			unusedStore := text(t, m.packageDir("state.db"))
+			m.restart()
+			m.storeValue(value)
+			m.kill()
+			writeFile(t, m.packageDir("state.db"), unusedStore)
 		},
 		"only the store has the change": func(m *machine) {
 			m.kill()
@@ -265,10 +300,7 @@ func TestUnusedServerIsKept(t *testing.T) {
 			writeFile(t, m.file, strings.Replace(m.clusterText, adminKey, configDigest(m.generatedKey()), 1))
 		},
 		"init, and a reload": func(m *machine) {
-			s := newShell(t, "")
-			s.writeText(configFileName, strings.Replace(m.packageText, "{", fmt.Sprintf(`{"Storage": {"DataPath": %q},`, m.dataPath), 1))
-			s.wantExit(0, "", "init -http 127.0.0.1 127.0.0.2")
-			writeFile(t, m.file, text(t, filepath.Join(s.dir, configFileName)))
+			m.runInit(t, "127.0.0.1 127.0.0.2")
 			m.reload()
 		},
 	} {
@@ -330,6 +362,70 @@ func TestReloadRetiresAdminKey(t *testing.T) {
 	m.kill()
 }
 
+// TestReloadDeletesAdminKey adds the first API key to the file of a server that has stored nothing. Local
+// commands must use the generated admin key while it is valid, and the user's login afterwards.
+func TestReloadDeletesAdminKey(t *testing.T) {
+	t.Parallel()
+	m := newUnusedMachine(t)
+	s := m.localShell(t)
+	address := text(t, m.packageDir(addressFile))
+	writeFile(t, m.file, strings.Replace(m.packageTextWithKey(), adminKey, m.generatedKey(), 1))
+	m.reload()
+	s.wantExit(0, "", "ls")
+
+	writeFile(t, m.file, m.packageTextWithKey())
+	m.reload()
+	s.mustRun("login", m.packaged.url+"/#key="+adminKey)
+	s.wantExit(0, "", "ls")
+	if fileExists(m.packageDir(adminKeyFile)) || text(t, m.packageDir(addressFile)) != address {
+		t.Errorf("got the files %q, want %s unchanged and no %s", globIn(m.data, "*"), addressFile, adminKeyFile)
+	}
+
+	// Without API keys in its file, the server generates another one.
+	s.mustRun("logout")
+	writeFile(t, m.file, m.packageText)
+	m.reload()
+	s.wantExit(0, "", "ls")
+	m.kill()
+}
+
+// TestSingleServerWithoutVolume sets up one server as docs/first-week.md does, starts it without its data,
+// and restores a backup.
+func TestSingleServerWithoutVolume(t *testing.T) {
+	t.Parallel()
+	m := newUnusedMachine(t)
+	s := newShell(t, m.runInit(t, "127.0.0.1"), m.packaged)
+	m.restart()
+	m.awaitPackageServer()
+	s.mustRun("set", "app", "K=v")
+	s.mustRun("backup", "confman.backup")
+
+	m.kill()
+	removeAll(t, m.dataPath)
+	m.restart()
+	eventually(t, waitTimeout, func() error {
+		code, status, err := m.packaged.status()
+		if code == http.StatusOK {
+			t.Fatal("the server is ready without its data")
+		}
+		if !strings.Contains(status.Reason, "Cluster.Join") {
+			return fmt.Errorf("got %+v (%v), want a reason that names Cluster.Join", status, err)
+		}
+		return nil
+	})
+	s.waitForStatusOutput(1, `^node1 .*Cluster\.Join`)
+
+	m.kill()
+	removeAll(t, m.data)
+	if code, stderr := m.runOnce("-restore", filepath.Join(s.dir, "confman.backup")); code != 0 {
+		t.Fatal(stderr)
+	}
+	m.restart()
+	m.awaitPackageServer()
+	mustContain(t, s.mustRun("get", "app"), "K=v")
+	m.kill()
+}
+
 // TestRestoreOverUnusedData checks that -restore takes the directory of the package's server for an empty one.
 func TestRestoreOverUnusedData(t *testing.T) {
 	t.Parallel()
@@ -341,8 +437,9 @@ func TestRestoreOverUnusedData(t *testing.T) {
 		prepare func(*machine)
 		keeps   string // a file that must stay, in which case the restore fails
 	}{
-		"the package's file": {prepare: func(*machine) {}},
-		"the cluster's file": {prepare: (*machine).copyClusterFile},
+		"the package's file":   {prepare: func(*machine) {}},
+		"the cluster's file":   {prepare: (*machine).copyClusterFile},
+		"init, but no restart": {prepare: func(m *machine) { m.runInit(t, "127.0.0.1") }},
 		"killed before it bootstrapped": {prepare: func(m *machine) {
 			removeAll(t, m.packageDir("state.db"))
 			writeFile(t, m.packageDir("raft.db"), "")
@@ -383,7 +480,7 @@ func TestRestoreOverUnusedData(t *testing.T) {
 // status to form a new one.
 func TestEveryNodeIsEmpty(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, fastElections, withConfig("Cluster", "Join", true), withConfig("Cluster", "Bootstrap", "all"))
+	c := newCluster(t, 3, fastElections, withConfig("Cluster", "Join", true))
 	machines := newMachines(t, c)
 	for _, m := range machines {
 		m.install()
@@ -446,7 +543,7 @@ type storedChange struct {
 }
 
 func newRebuildModel(t *testing.T, rng *rand.Rand) *rebuildModel {
-	c := newCluster(t, 3, fastElections, withConfig("Cluster", "Bootstrap", "all"))
+	c := newCluster(t, 3, fastElections)
 	w := &rebuildModel{t: t, rng: rng, cluster: c, machines: newMachines(t, c)}
 	w.isInstalled = map[*machine]bool{}
 	w.changes = map[string]storedChange{}
@@ -466,7 +563,7 @@ func newRebuildModel(t *testing.T, rng *rand.Rand) *rebuildModel {
 	t.Logf("Join: %t; machines spared: %d", hasJoin, len(w.spared))
 	if hasJoin {
 		for _, m := range w.machines {
-			m.clusterText = strings.Replace(m.clusterText, `"Bootstrap"`, `"Join":true,"Bootstrap"`, 1)
+			m.clusterText = strings.Replace(m.clusterText, `"Cluster":{`, `"Cluster":{"Join":true,`, 1)
 			m.copyClusterFile()
 			m.restart()
 		}
