@@ -279,8 +279,8 @@ func (c *cluster) live() []*node {
 	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n.paused || !n.running() })
 }
 
-// TestClusterFormation checks that nodes started one at a time form a cluster as soon as there is a
-// quorum, and that every node accepts writes.
+// TestClusterFormation checks that nodes started one at a time form a cluster once the last one
+// runs, and that every node accepts writes.
 func TestClusterFormation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, fastElections)
@@ -299,10 +299,10 @@ func TestClusterFormation(t *testing.T) {
 		t.Errorf("/health on one node of three: got %v, %v; want 200", resp, err)
 	}
 	second.start()
-	c.waitReady()
-	want := []entryDoc{second.put(t, "app", "k", "before the third")}
+	second.waitForStatus(t, http.StatusServiceUnavailable, "waiting for "+third.id)
 	third.start()
 	c.waitReady()
+	var want []entryDoc
 	for _, n := range c.nodes {
 		n.put(t, "app", n.id, "for a moment")
 		n.delete(t, "app", n.id)

@@ -343,7 +343,6 @@ func TestInvalidConfig(t *testing.T) {
 		{`"Principal"`, `"Princpal"`, "Auth.ApiKeys[0].Princpal: unknown field"},
 		{cluster, `"Forward": false, "forward": true, ` + cluster, "Cluster.forward: duplicate"},
 		{cluster, `"Forward": "no", ` + cluster, "Cluster.Forward: wrong type"},
-		{cluster, `"Bootstrap": "any", ` + cluster, "Cluster.Bootstrap: invalid value"},
 		{cluster, `"Forward": null, ` + cluster, "Cluster.Forward: null"},
 		{`"Auth": {`, `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "github", "Url": "https://token.actions.githubusercontent.com"}], `, "Auth.Issuers[0].Claims: missing"},
 		{cluster, `"members": ["10.0.1.10:5000"], ` + cluster, "Cluster.Members: cannot be combined with Cluster.Nodes"},

@@ -443,9 +443,7 @@ func TestOneShotFlags(t *testing.T) {
 		}
 		isNoisy := code == 0 && stderr != ""
 		lacksErrorLine := code != 0 && !strings.HasSuffix(stderr, "\n")
-		if code == 0 && strings.HasPrefix(tc.args, "-check") {
-			mustContain(t, stderr, `add "Bootstrap": "all"`)
-		} else if isNoisy || lacksErrorLine {
+		if isNoisy || lacksErrorLine {
 			t.Errorf("%s: unexpected stderr %q", tc.args, stderr)
 		}
 		mustContain(t, stderr)

@@ -365,7 +365,6 @@ func TestOutdatedConfigFiles(t *testing.T) {
 		n.start()
 	}
 	first.waitForStatus(t, http.StatusServiceUnavailable, "considers this node a member")
-	time.Sleep(bootstrapGrace + time.Second) // there is no event to wait for
 	if strings.Count(first.logOutput(), "bootstrapping a new cluster") != 1 {
 		t.Fatal("node1 did not bootstrap exactly once")
 	}
@@ -485,23 +484,7 @@ func TestNodeAddressChanges(t *testing.T) {
 		}
 	}
 	writeConfigs(c.nodes...)
-	first := c.nodes[2]
-	second := c.nodes[0]
-	third := c.nodes[1]
-	first.start()
-	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting for the other nodes")
-	if resp, err := do("GET", first.url+"/health", "", ""); err != nil || resp.status != http.StatusOK {
-		t.Errorf("/health before bootstrap: got %v, %v; want 200", resp, err)
-	}
-	second.start()
-	c.waitReady()
-	second.put(t, "early", "k", "before the third")
-	third.start()
-	c.waitReady()
-	c.converge()
-	if e := third.get(t, "early", "k"); e.Value != "before the third" {
-		t.Errorf("late joiner: got %+v, want the earlier write", e)
-	}
+	c.start()
 	waitForAddresses(c.leader())
 
 	load := startWorkload(c, 4)
@@ -727,7 +710,7 @@ func TestLostDisks(t *testing.T) {
 	}
 	a.kill() // as during a restart; the empty nodes are still a majority
 	for _, n := range []*node{b, laggard} {
-		n.waitForStatus(t, http.StatusServiceUnavailable, "another node had data")
+		n.waitForStatus(t, http.StatusServiceUnavailable, "waiting for "+a.id)
 	}
 
 	// Recovery needs a backup, as in TestJoinAfterRestore. A copy of another node's directory is
@@ -1145,8 +1128,8 @@ func TestSplitBrain(t *testing.T) {
 	}
 }
 
-// startSecondCluster writes oldKeys keys to a cluster, stops it, and lets node1 and node2 form a
-// second cluster from empty directories. node3 stays down with the original data.
+// startSecondCluster writes oldKeys keys to a cluster, stops it, and lets its nodes form a second
+// cluster from empty directories. node3 then stops, and gets the original data back.
 func startSecondCluster(t *testing.T, oldKeys int, edits ...edit) (*cluster, readyDoc) {
 	t.Helper()
 	c := startCluster(t, 3, append(edits, fastElections)...)
@@ -1156,11 +1139,27 @@ func startSecondCluster(t *testing.T, oldKeys int, edits ...edit) (*cluster, rea
 	}
 	original := c.converge()
 	c.stop()
-	for _, n := range c.nodes[:2] {
+	survivor := c.nodes[2]
+	volume := filepath.Join(t.TempDir(), "volume")
+	if err := os.Rename(survivor.data, volume); err != nil {
+		t.Fatal(err)
+	}
+	c.writeNodeConfigs(func(n *node, doc map[string]any) {
+		if n == survivor { // it must not become the leader, or its return would meet an election
+			withConfig("Cluster", "LowerElectionTimeout", 600_000)(doc)
+		}
+	})
+	for _, n := range c.nodes {
 		n.wipe()
 		n.start()
 	}
 	c.waitReady()
+	survivor.kill()
+	survivor.wipe()
+	if err := os.Rename(volume, survivor.data); err != nil {
+		t.Fatal(err)
+	}
+	c.writeNodeConfigs(func(*node, map[string]any) {})
 	return c, original
 }
 
