@@ -242,7 +242,8 @@ func findLocalServer(dataDir string) (localServer, error) {
 		return localServer{}, err
 	}
 
-	// A trial run may have left its files on a machine that has since joined a cluster as another node.
+	// A trial run may have left its files on a machine that has since joined a cluster as another
+	// node.
 	isHeld := func(lock string) bool { return isDirLocked(filepath.Dir(lock)) }
 	superseded := !isDirLocked(nodeDir) && slices.ContainsFunc(globIn(dataDir, "*/"+dirLockFile), isHeld)
 	switch {
@@ -254,7 +255,8 @@ func findLocalServer(dataDir string) (localServer, error) {
 	return localServer{}, nil
 }
 
-// checkLocalFiles returns an error unless this user can read a node's admin key and trust its address.
+// checkLocalFiles returns an error unless this user can read a node's admin key and trust its
+// address.
 func checkLocalFiles(nodeDir string, status dirStatus) error {
 	keyFile, urlFile := filepath.Join(nodeDir, adminKeyFile), filepath.Join(nodeDir, addressFile)
 	cause := status.err

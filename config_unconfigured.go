@@ -136,7 +136,8 @@ func (c *config) loadAdminKey() (generated bool, err error) {
 // reloadAdminKey moves the node's directory to the state that follows a reload of c, which replaces
 // the configuration running.
 func (c *config) reloadAdminKey(running *config, hasStored bool) error {
-	// Otherwise the restart still needs the state, to discard the directory or to infer the node's ID.
+	// Otherwise the restart still needs the state, to discard the directory or to infer the node's
+	// ID.
 	staysThisNode := hasStored && slices.Equal(c.Cluster.Nodes, running.Cluster.Nodes)
 	if c.generatesAdminKey || staysThisNode {
 		_, err := c.loadAdminKey()

@@ -9,8 +9,8 @@
 // A new cluster forms only when every listed node responds and is empty, because a silent one may
 // hold the data. If every node has lost its directory, only Cluster.Join prevents a new cluster.
 //
-// Nodes do not bootstrap at the same instant, so each directory has a random number, its identity. A
-// node that bootstraps a cluster records the identities of the directories that were empty at the
+// Nodes do not bootstrap at the same instant, so each directory has a random number, its identity.
+// A node that bootstraps a cluster records the identities of the directories that were empty at the
 // time. A peer that presents one of them has never held data, so it may still bootstrap the same
 // cluster.
 

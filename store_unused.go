@@ -46,8 +46,8 @@ func discardUnusedData(cfg *config, log *slog.Logger) error {
 	return nil
 }
 
-// holdsNoChange reports whether both the store and the Raft log in dir are free of changes. The store
-// alone cannot tell, because a power failure empties it. Nor can the log, which may have been
+// holdsNoChange reports whether both the store and the Raft log in dir are free of changes. The
+// store alone cannot tell, because a power failure empties it. Nor can the log, which may have been
 // replaced, and which holds refused writes too.
 func holdsNoChange(dir string, log *slog.Logger) (bool, error) {
 	applied, err := peekAppliedState(dir)
@@ -81,7 +81,8 @@ func holdsNoChange(dir string, log *slog.Logger) (bool, error) {
 }
 
 // peekAppliedState returns how far the store in dir has got, or the zero state if a start would
-// rebuild it. Unlike openStore it writes no file, which would belong to root after a refused -restore.
+// rebuild it. Unlike openStore it writes no file, which would belong to root after a refused
+// -restore.
 func peekAppliedState(dir string) (*appliedState, error) {
 	s, state := &store{dir: dir}, &appliedState{}
 	inUse, err := mountFingerprint(dir)

@@ -362,8 +362,9 @@ func TestReloadRetiresAdminKey(t *testing.T) {
 	m.kill()
 }
 
-// TestReloadDeletesAdminKey adds the first API key to the file of a server that has stored nothing. Local
-// commands must use the generated admin key while it is valid, and the user's login afterwards.
+// TestReloadDeletesAdminKey adds the first API key to the file of a server that has stored nothing.
+// Local commands must use the generated admin key while it is valid, and the user's login
+// afterwards.
 func TestReloadDeletesAdminKey(t *testing.T) {
 	t.Parallel()
 	m := newUnusedMachine(t)
@@ -389,8 +390,8 @@ func TestReloadDeletesAdminKey(t *testing.T) {
 	m.kill()
 }
 
-// TestSingleServerWithoutVolume sets up one server as docs/first-week.md does, starts it without its data,
-// and restores a backup.
+// TestSingleServerWithoutVolume sets up one server as docs/first-week.md does, starts it without
+// its data, and restores a backup.
 func TestSingleServerWithoutVolume(t *testing.T) {
 	t.Parallel()
 	m := newUnusedMachine(t)
