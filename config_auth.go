@@ -22,8 +22,8 @@ import (
 
 // A keyConfig is an API key in the configuration file.
 type keyConfig struct {
-	// Key is the secret, or "sha256:" followed by its hex digest. The digest itself is not accepted
-	// as a credential.
+	// Key is the secret, or "sha256:" followed by its hex digest. The API does not accept the digest
+	// itself as a credential.
 	Key        string   `json:"Key"`
 	Name       string   `json:"Name"`
 	Principal  string   `json:"Principal"` // defaults to Name

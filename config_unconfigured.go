@@ -15,7 +15,8 @@
 // stored in it; see discardUnusedData. -restore also does that in dirClaimed.
 //
 // A reload with API keys leads to dirRetired instead if the server has stored something and keeps
-// its nodes. Such a reload and init each delete one file, so together they lead to dirConfigured.
+// its nodes, and so does init if the server is not at the default address. Otherwise a reload and
+// init each delete one file, so together they lead to dirConfigured.
 // readDirStatus is the only function that derives the state.
 
 package main
@@ -162,10 +163,13 @@ func (c *config) retireAdminKey() error {
 // claimNodeDir moves the directory of an unconfigured server to dirClaimed, so that the server
 // keeps it even if it has stored nothing. It must run before the configuration file changes.
 func (c *config) claimNodeDir(dir string) error {
-	if !readDirStatus(dir, c.Auth.ApiKeys).ranUnconfigured() {
+	s := readDirStatus(dir, c.Auth.ApiKeys)
+	switch {
+	case !s.ranUnconfigured():
 		return nil
+	case s.url != defaultServerURL: // in dirClaimed, local commands would send the admin key there
+		return os.Truncate(filepath.Join(dir, addressFile), 0) // the file keeps its owner
 	}
-	// An empty file would belong to root, and would lock local commands out of the running server.
 	return removeFromNodeDir(dir, addressFile)
 }
 

@@ -198,7 +198,12 @@ func TestUnusedDataIsDiscarded(t *testing.T) {
 	for name, prepare := range map[string]func(*machine){
 		"clean stop":    func(m *machine) { m.stop() },
 		"power failure": (*machine).failPower,
-		"refused write": func(m *machine) { m.localShell(t).wantExit(1, "", "key rm nobody", "nobody") },
+		"refused write": func(m *machine) {
+			m.localShell(t).wantExit(1, "", "key rm nobody", "nobody")
+			if resp := mustDo(t, "DELETE", m.packaged.url+keyPath("app", "missing"), readDirStatus(m.packageDir(""), nil).key, ""); resp.status != http.StatusNotFound {
+				t.Errorf("got %v, want a 404 from the state machine", resp)
+			}
+		},
 		"reload": func(m *machine) {
 			m.copyClusterFile()
 			m.reload()
