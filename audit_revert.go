@@ -135,15 +135,11 @@ func (x revertIndex) remove(r *revert) {
 }
 
 // checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
-// plaintext. Clients would then store the key's next value unencrypted. Without KeepSecretsEncrypted,
-// a rollback is exempt: it stores no new secret, and someone has chosen to make the key plaintext.
+// plaintext. Clients would then store the key's next value unencrypted.
 func (s *server) checkTemporarySecrets(p *pendingWrite) error {
 	cmd := p.cmd
 	hasTemporarySecret := cmd.RevertsAt != 0 && slices.ContainsFunc(cmd.Changes, change.isSecret)
 	if !hasTemporarySecret {
-		return nil
-	}
-	if p.origin.isRestore && !s.cfg.KeepSecretsEncrypted {
 		return nil
 	}
 

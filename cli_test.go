@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
@@ -50,6 +51,7 @@ func runCLIScripts(t *testing.T, dir string) {
 			"http":    scriptHTTP,
 			"mode":    scriptMode,
 			"quiet":   scriptQuiet,
+			"stored":  scriptStored,
 		},
 	})
 }
@@ -58,8 +60,7 @@ func runCLIScripts(t *testing.T, dir string) {
 // command is in the directory bin.
 func setupScript(env *testscript.Env, bin string) error {
 	tb := env.T().(testing.TB)
-	allowsPlaintext := fileExists(filepath.Join(env.WorkDir, "allow-plaintext"))
-	cluster := startCluster(tb, 1, keepSecretsEncrypted(!allowsPlaintext))
+	cluster := startCluster(tb, 1)
 	server := cluster.nodes[0]
 	env.Values[scriptServer{}] = server
 	setScriptHome(env, tb.TempDir())
@@ -183,6 +184,37 @@ func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
 	if info.Mode() != os.FileMode(want) {
 		ts.Fatalf("mode %v, want %v", info.Mode(), os.FileMode(want))
 	}
+}
+
+// scriptStored implements "stored NAMESPACE KEY[=VALUE]...". It appends the write to the Raft log of the
+// stopped server, which then applies it like an entry of an older leader, without any check.
+func scriptStored(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: stored NAMESPACE KEY[=VALUE]...")
+	}
+	cmd := &command{Op: opPatch, NS: args[0], Actor: "ops@test", CorrelationID: "stored", Time: time.Now().UnixNano()}
+	for _, arg := range args[1:] {
+		ch := change{Key: arg}
+		if key, value, ok := strings.Cut(arg, "="); ok {
+			ch = change{key, &value, "string"}
+		}
+		cmd.Changes = append(cmd.Changes, ch)
+	}
+	data, err := encodeCommands([]*command{cmd})
+	ts.Check(err)
+
+	server := ts.Value(scriptServer{}).(*node)
+	server.stop()
+	logs, err := openRaftLog(newDisk(server.data, 0, slog.New(slog.DiscardHandler), nil), nil)
+	ts.Check(err)
+	index, err := logs.LastIndex()
+	ts.Check(err)
+	var last raft.Log
+	ts.Check(logs.GetLog(index, &last))
+	ts.Check(logs.StoreLog(&raft.Log{Index: index + 1, Term: last.Term, Type: raft.LogCommand, Data: data}))
+	ts.Check(logs.db.Close())
+	server.start()
+	eventually(server.tb, waitTimeout, server.checkReady)
 }
 
 // scriptHTTP implements "http STATUS METHOD PATH [BODY [HEADER VALUE]...]".

@@ -114,10 +114,6 @@ func TestServerSideEncryption(t *testing.T) {
 		send(n, "PUT", fmt.Sprintf("%s?from=%s@%d", ns, ns, plainAt), "", http.StatusOK, `"changed":1,"notes":["late: skipped`)
 		c.converge()
 		wantSecret(ns, "late", "i")
-
-		// A write without ?seal replaces a secret with plaintext, and returns a note.
-		send(n, "PUT", ns+"/pin", `{"value":"8"}`, http.StatusOK, `"notes":["pin is no longer encrypted`)
-		send(n, "PATCH", ns, `{"TOKEN":"f","PORT":null}`, http.StatusOK, `"notes":["TOKEN is no longer encrypted`)
 	}
 
 	// The name "always" is the default recipient in a new namespace, also for single-key writes.

@@ -360,17 +360,6 @@ func TestApprovalBehindUnpassedChange(t *testing.T) {
 	p.wantOverridden(true)
 }
 
-// TestApprovalShowsLostEncryption checks that -show does not make plaintext look like a new secret.
-func TestApprovalShowsLostEncryption(t *testing.T) {
-	t.Parallel()
-	n := startCluster(t, 1, withApprover).nodes[0]
-	bo := newShell(t, boKey, n)
-	n.put(t, "web", recipientsKey, bo.newAgeKey("bo"))
-	author := newShell(t, adminKey, n)
-	author.wantExit(0, "old", "set web -secret TOKEN")
-	bo.wantExit(0, "", "approve -y -show "+n.propose(t, adminKey, "web", `{"TOKEN":"new"}`), "- TOKEN=old", "TOKEN becomes plaintext")
-}
-
 // wantFindings checks the codes of the findings about each secret of a proposal, as in
 // "A: older rotate; B:".
 func (n *node) wantFindings(t *testing.T, id, want string) {
