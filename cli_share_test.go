@@ -429,16 +429,16 @@ func TestDecryptAmongMany(t *testing.T) {
 
 // TestAccessModel checks what share, secrets and unshare report against what the private keys can
 // really decrypt, and what the audit log has exposed. Each round performs every operation, in random
-// order and with random arguments. Every other round has KeepSecretsEncrypted.
+// order and with random arguments.
 func TestAccessModel(t *testing.T) {
 	slowTest(t)
 	t.Parallel()
 	r := seededRand(t)
-	for round := range rounds(2, 40) {
+	for range rounds(2, 40) {
 		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
-			m := newAccessModel(t, rng, round%2 == 0)
+			m := newAccessModel(t, rng)
 			for _, op := range rng.Perm(accessOps) {
 				m.step(op)
 			}
@@ -467,8 +467,6 @@ type accessModel struct {
 	shells map[string]*shell // by principal
 	keys   []personalKey     // the first is the spare key, and the second Carl's own
 
-	keepsEncrypted bool
-
 	gone      map[string]bool // unshare '*' has succeeded, and nobody has granted access since
 	state     storeContents
 	checked   storeContents
@@ -489,12 +487,11 @@ var accessAPIKeys = map[string]string{
 	"owner": adminKey, "admin": adminKey, "carl": "model-carl-0123456789abcdef", "namer": "model-namer-0123456789abcdef",
 }
 
-func newAccessModel(t *testing.T, r *rand.Rand, keepsEncrypted bool) *accessModel {
-	n := startCluster(t, 1, keepSecretsEncrypted(keepsEncrypted),
+func newAccessModel(t *testing.T, r *rand.Rand) *accessModel {
+	n := startCluster(t, 1,
 		withAPIKey(accessAPIKeys["carl"], "carl", "admin", "Namespaces", accessNamespaces[:2]),
 		withAPIKey(accessAPIKeys["namer"], "namer", "admin", "Namespaces", []string{namesNamespace})).leader()
 	m := &accessModel{T: t, r: r, n: n, shells: map[string]*shell{}, gone: map[string]bool{}, revisions: map[string][]string{}}
-	m.keepsEncrypted = keepsEncrypted
 	spare := m.newKey("spare")
 	carl := m.newKey("carl")
 	ana := m.newKey("ana")
@@ -944,7 +941,7 @@ func isDueForRotation(s secretStatus, state storeContents, events []eventDoc) bo
 }
 
 // leaks replays the audit log, and returns the finding that each key needs because readers can see its
-// value. It fails if plaintext has replaced a secret where that must not happen.
+// value. It fails if plaintext has replaced a secret.
 func (m *accessModel) leaks() map[[2]string]stableCode {
 	variable := func(key string) string { return strings.ToUpper(strings.ReplaceAll(key, "/", "_")) }
 	leaks := map[[2]string]stableCode{}
@@ -979,11 +976,8 @@ func (m *accessModel) leaks() map[[2]string]stableCode {
 				if wasPlaintext[value] {
 					leaks[at] = codeRotate
 				}
-			case !secrets[variable(e.Key)]:
-			case m.keepsEncrypted || strings.HasPrefix(e.Comment, "Rolled back"):
+			case secrets[variable(e.Key)]:
 				m.fail("plaintext has replaced a secret in %s", e.raw)
-			default:
-				leaks[at] = codePlaintext
 			}
 		}
 	}

@@ -432,11 +432,6 @@ func (c *cluster) requestTimeout() time.Duration {
 	return time.Duration(ms) * time.Millisecond
 }
 
-// keepSecretsEncrypted sets KeepSecretsEncrypted, which "confman init" turns on.
-func keepSecretsEncrypted(on bool) edit {
-	return func(doc map[string]any) { doc["KeepSecretsEncrypted"] = on }
-}
-
 // withAPIKey adds an API key to the configuration. fields are alternating names and values.
 func withAPIKey(key, name, role string, fields ...any) edit {
 	k := map[string]any{"Key": key, "Name": name, "Role": role}

@@ -37,7 +37,7 @@ func filesWithText(t *testing.T, dir, text string) (paths []string) {
 func TestConsoleProfile(t *testing.T) {
 	t.Parallel()
 	const secret = "correct-horse-"
-	n := startConsoleCluster(t, 1).nodes[0]
+	n := startCluster(t, 1).nodes[0]
 	profile := t.TempDir()
 	b := launchBrowser(t, profile, "chromium", "--headless", "--no-proxy-server",
 		"--enable-aggressive-domstorage-flushing",              // instead of once a minute
@@ -188,7 +188,7 @@ func TestConsoleOldBrowser(t *testing.T) {
 // TestConsoleLowVision checks forced colors, and a zoom of 400%.
 func TestConsoleLowVision(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.patch(t, "shop", `{"on":true,"text":"first\nthe old word","x":1,"y":2,"z":3}`)
 	n.put(t, "shop", "text", "first\nthe new word")
 	playInstance(t, n, n.addKey(t, "shop", "app", "shop"), "shop")

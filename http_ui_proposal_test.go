@@ -28,7 +28,7 @@ type approvalScene struct {
 const guardedNamespace = "shop-production"
 
 func newApprovalScene(t *testing.T) *approvalScene {
-	c := startConsoleCluster(t, 1)
+	c := startCluster(t, 1)
 	s := &approvalScene{browser: openBrowser(t), t: t, cluster: c, n: c.nodes[0]}
 	s.n.patch(t, "shop-dev", `{"LEVEL":"debug","DB_POOL":5}`)
 	s.n.patch(t, "shop-staging", `{"LEVEL":"info","DB_POOL":50}`)

@@ -21,7 +21,7 @@ import (
 func TestConsoleShowsRollout(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t)
-	c := startConsoleCluster(t, 1) // isolated, because every page shows a failure
+	c := startCluster(t, 1) // isolated, because every page shows a failure
 	ns := "shop-production"
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
@@ -93,7 +93,7 @@ func TestConsoleShowsRollout(t *testing.T) {
 // that the web UI promises and offers only what works.
 func TestConsoleStoppedRollouts(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
 	s := newShell(t, n.addKey(t, "shop", "app", "shop"), n)
 	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key"))
 	n.put(t, "shop", "LEVEL", "1")
@@ -146,7 +146,7 @@ func TestConsoleStoppedRollouts(t *testing.T) {
 func TestConsoleDeletedLayer(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t)
-	n := startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	n := startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
 	ns := "shop"
 	n.put(t, ns, "LEVEL", "1")
 	startRolling(t, n.addKey(t, ns, "app", ns), n, ns)
@@ -165,7 +165,7 @@ func TestConsoleDeletedLayer(t *testing.T) {
 // TestConsoleDeleteNamespaceInUse checks that a namespace cannot be deleted until its instances have stopped.
 func TestConsoleDeleteNamespaceInUse(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "staging", "LEVEL", "staging")
 	p := b.openSignedIn(n, adminKey, "")
 	for i, flags := range [][]string{{"-healthy", "1s"}, {"-rolling", "-healthy", "1s"}} {
@@ -209,7 +209,7 @@ func TestConsoleDeleteNamespaceInUse(t *testing.T) {
 // more. The leader must keep listing that group, although it is empty.
 func TestConsoleSilentInstance(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop", "LEVEL", "1")
 	s := newShell(t, n.addKey(t, "shop", "app", "shop"), n)
 	s.startService("-rolling", "-healthy", "1s", "shop", "--", "sleep", "600")
@@ -230,7 +230,7 @@ func TestConsoleSilentInstance(t *testing.T) {
 // has it rolled back.
 func TestConsoleRollbackByOtherGroup(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "common", "LEVEL", "1")
 	n.put(t, "billing", "POOL", "1")
 	startRolling(t, n.addKey(t, "billing", "reader", "common", "billing"), n,
@@ -265,7 +265,7 @@ func TestConsoleRollbackByOtherGroup(t *testing.T) {
 // TestConsoleRollbackOnPhone saves a bad value in a shared layer. Its rollback must not look like a success.
 func TestConsoleRollbackOnPhone(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
 	const ns = "shop-production"
 	n.put(t, "common", "LEVEL", "1")
 	n.put(t, ns, "NAME", "shop")
@@ -304,7 +304,7 @@ func TestConsoleRollbackOnPhone(t *testing.T) {
 func TestConsoleManyServices(t *testing.T) {
 	t.Parallel()
 	const services = 101
-	n := startConsoleCluster(t, 1).nodes[0]
+	n := startCluster(t, 1).nodes[0]
 	common := n.put(t, "common", "LEVEL", "1").Revision
 	var healthy atomic.Int64 // how many of the first services
 	healthy.Store(services)
@@ -381,7 +381,7 @@ func (t *tab) waitStatus(want string) {
 func TestConsoleIncident(t *testing.T) {
 	t.Parallel()
 	const ns = "shop-production"
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop-dev", "LEVEL", "dev")
 	n.put(t, ns, "LEVEL", "old")
 	databases, key := t.TempDir(), n.addKey(t, "shop", "app", ns)
@@ -452,7 +452,7 @@ func TestConsoleIncident(t *testing.T) {
 func TestConsoleDeliverNow(t *testing.T) {
 	t.Parallel()
 	const ns = "shop-production"
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	host := newShell(t, n.addKey(t, "shop", "app", "common", ns), n)
 	n.put(t, namesNamespace, alwaysRecipient, host.newAgeKey("age.key"))
 	n.put(t, "billing-production", "LEVEL", "1")
@@ -540,7 +540,7 @@ func TestConsoleDeliverNow(t *testing.T) {
 // has rejected.
 func TestConsoleFailedDelivery(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "common", "LEVEL", "1")
 	database := filepath.Join(t.TempDir(), "database")
 	writeFile(t, database, "")
@@ -584,7 +584,7 @@ func TestConsoleFailedDelivery(t *testing.T) {
 // TestConsoleDeliverAfterRejection saves a kill switch in an outage, while a rejected value is still stored.
 func TestConsoleDeliverAfterRejection(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop", "LEVEL", "1")
 	database := filepath.Join(t.TempDir(), "database")
 	writeFile(t, database, "")
@@ -619,7 +619,7 @@ func TestConsoleDeliverAfterRejection(t *testing.T) {
 // TestConsoleDeliverQueued delivers a shared layer, one of whose changes waits behind another group's rollout.
 func TestConsoleDeliverQueued(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "common", "LEVEL", "1")
 	n.put(t, "billing", "POOL", "1")
 	dir := t.TempDir()
@@ -658,7 +658,7 @@ func TestConsoleDeliverQueued(t *testing.T) {
 func TestConsoleServiceDown(t *testing.T) {
 	t.Parallel()
 	const ns = "shop-production"
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "billing-production", "LEVEL", "1")
 	n.patch(t, ns, `{"LEVEL":"1","SWITCH":"off"}`)
 	host := newShell(t, n.addKey(t, "shop", "app", ns), n)
@@ -710,7 +710,7 @@ func (t *tab) dropRequests(pattern string) {
 // connection that drops requests.
 func TestConsoleReviewInOutage(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "common", "LEVEL", "1")
 	database := filepath.Join(t.TempDir(), "database")
 	writeFile(t, database, "")
@@ -741,7 +741,7 @@ func TestConsoleReviewInOutage(t *testing.T) {
 // ends, and another change comes between.
 func TestConsoleReviewStaysCurrent(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop", "LEVEL", "1")
 	database := filepath.Join(t.TempDir(), "database")
 	writeFile(t, database, "")
@@ -782,7 +782,7 @@ func TestConsoleReviewStaysCurrent(t *testing.T) {
 func TestConsoleHealthOfOthers(t *testing.T) {
 	t.Parallel()
 	const ns = "shop-production"
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop-dev", "LEVEL", "dev")
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, n)
@@ -807,7 +807,7 @@ func TestConsoleHealthOfOthers(t *testing.T) {
 func TestConsoleTrialOfOthers(t *testing.T) {
 	t.Parallel()
 	const ns = "shop-production"
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop-dev", "LEVEL", "dev")
 	n.put(t, ns, "LEVEL", "1")
 	svc := newShell(t, adminKey, n).startService("-healthy", "1h", ns, "--", "sh", "-c", noteScript)
@@ -820,7 +820,7 @@ func TestConsoleTrialOfOthers(t *testing.T) {
 // TestConsoleWhatHappened follows a failure that the leader has kept, after one that it has rolled back.
 func TestConsoleWhatHappened(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	n.put(t, "shop", "LEVEL", "good")
 	startRolling(t, n.addKey(t, "shop", "app", "shop"), n, "shop")
 	n.waitForRollout(t, "shop", rolloutComplete, 1)
@@ -846,7 +846,7 @@ func TestConsoleWhatHappened(t *testing.T) {
 // TestConsoleVariables checks the table of a group's layers, and a change that a later layer overrides.
 func TestConsoleVariables(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startConsoleCluster(t, 1).nodes[0]
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	s := newShell(t, n.addKey(t, "shop", "app", "*"), n)
 	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key"))
 	pinned := fmt.Sprint("pinned@", n.put(t, "pinned", "REGION", "eu").Revision)

@@ -36,7 +36,7 @@ func companyNamespace(service int, environment string) string {
 
 // startCompany returns once every group is up to date.
 func startCompany(b *testing.B, nodes, services int, probation time.Duration) *company {
-	c := &company{b: b, cluster: startConsoleCluster(b, nodes, stableLeader), services: services}
+	c := &company{b: b, cluster: startCluster(b, nodes, stableLeader), services: services}
 	leader, followers := c.cluster.roles()
 	c.meter = startMeter(b, append(followers, leader)[0])
 	c.admin = newShell(b, adminKey, c.meter.node)

@@ -428,7 +428,7 @@ type migration struct {
 func startMigration(t *testing.T, env []string, tool string, args ...string) migration {
 	t.Helper()
 	requireTool(t, "jq")
-	n := startCluster(t, 1, keepSecretsEncrypted(true)).leader()
+	n := startCluster(t, 1).leader()
 	m := migration{newShell(t, adminKey, n), t, n, tool}
 	m.env = append(m.env, env...)
 	m.env = append(m.env, "PATH="+m.binDir()+":"+os.Getenv("PATH"), "KEY="+adminKey)
