@@ -330,15 +330,21 @@ func TestRedactTampering(t *testing.T) {
 	}
 }
 
-// TestBackupOmitsRemovedValues checks that a backup has no trace of redacted or trimmed values.
+// TestBackupOmitsRemovedValues checks that a backup has no trace of redacted values, and of trimmed
+// ones only what a pending revert restores.
 func TestBackupOmitsRemovedValues(t *testing.T) {
 	t.Parallel()
 	ts := newTestStore(t, t.TempDir())
-	temporary := setCommand("app", "temporary", "2")
-	temporary.RevertsAt = math.MaxInt64
-	ts.apply(setCommand("app", "temporary", "trimmed"), temporary)
+	temporary := func(key, value string) *command {
+		c := setCommand("app", key, value)
+		c.RevertsAt = math.MaxInt64
+		return c
+	}
+	ts.apply(setCommand("app", "temporary", "1"), temporary("temporary", "2"))
 	ts.apply(setCommand("app", "a", strings.Repeat("trimmed", 10_000)), setCommand("app", "a", "1"))
-	ts.apply(setCommand("app", "b", strings.Repeat("hunter", 10_000)), setCommand("app", "b", "1"))
+	// One revert is superseded, and the other is active.
+	ts.apply(setCommand("app", "b", strings.Repeat("hunter", 10_000)), temporary("b", "2"))
+	ts.apply(setCommand("app", "b", "hunter2"), temporary("b", "1"))
 	ts.apply(patchRange("large", 0, 30, strings.Repeat("x", 150_000))) // needs several transactions
 	ts.apply(ts.trimCommand(4), redactCommand("app", "b", 10))
 
@@ -356,7 +362,6 @@ func TestBackupOmitsRemovedValues(t *testing.T) {
 	if err := restored.st.restore(bytes.NewReader(state)); err != nil {
 		t.Fatal(err)
 	}
-	ts.tamper(func(tx *bbolt.Tx) error { return tx.Bucket(bucketReverts).Delete(uint64Bytes(2)) })
 	checkStoresEqual(t, ts.st, restored.st)
 }
 

@@ -259,17 +259,21 @@ func (n *node) startCopy(tb testing.TB) *node {
 	c := newCluster(tb, 1)
 	restored := c.nodes[0]
 	restored.restore(tb, n.backup(tb, "").file)
+	restored.forgetOldCluster(tb)
+	c.start()
+	return restored
+}
 
-	// Otherwise it would look for the original cluster for several seconds.
+// forgetOldCluster keeps a restored node from looking for the original cluster for several seconds.
+func (n *node) forgetOldCluster(tb testing.TB) {
+	tb.Helper()
 	var identity dirIdentity
-	if err := identity.open(restored.data, restored.id, true); err != nil {
+	if err := identity.open(n.data, n.id, true); err != nil {
 		tb.Fatal(err)
 	}
 	if err := identity.setNoOldCluster(true); err != nil {
 		tb.Fatal(err)
 	}
-	c.start()
-	return restored
 }
 
 // entriesByKey returns the node's local copy of a namespace.

@@ -357,32 +357,59 @@ func TestBackupSkipsFullNode(t *testing.T) {
 	newShell(t, adminKey, full, full).mustFail(1, "free some space", "backup", "file")
 }
 
-// TestRestoreDropsReverts checks that scheduled reverts do not carry over to a restored cluster.
-func TestRestoreDropsReverts(t *testing.T) {
+// TestRestoreKeepsReverts checks that the scheduled reverts of a backup or a salvage carry over to
+// the restored cluster, although their revisions are from before its gap.
+func TestRestoreKeepsReverts(t *testing.T) {
 	t.Parallel()
-	old, restored := startCluster(t, 1), newCluster(t, 1)
-	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
-	n.put(t, "web", "k", "1")
-	n.request(t, "PUT", "/api/v1/config/web/k?revert="+shortWait.String(), `{"value":"2"}`)
-	if err := os.WriteFile(file, n.request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
-		t.Fatal(err)
+	old := startCluster(t, 1).leader()
+	old.patch(t, "web", `{"MAINTENANCE":"off","DEBUG":"off","POOL":"off"}`)
+	turnOn := func(key, duration string) (revision string) {
+		return old.request(t, "PUT", "/api/v1/config/web/"+key+"?raw&revert="+duration, "on").header.Get("Confman-Revision")
 	}
-	eventually(t, waitTimeout, func() error { // once the original reverts, the copy would be due as well
-		if e := n.get(t, "web", "k"); e.Value != "1" {
+	overdue, pending := turnOn("MAINTENANCE", "1h"), turnOn("DEBUG", "24h")
+	turnOn("POOL", "1h")
+	old.put(t, "web", "POOL", "20") // supersedes its revert
+	backup, salvaged := old.backup(t, "").file, filepath.Join(t.TempDir(), "last.backup")
+	old.stop()
+	if code, _, stderr := runNode(t, old.cwd, append(old.args, "-salvage", salvaged)...); code != 0 {
+		t.Fatal(stderr)
+	}
+
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	for _, file := range []string{salvaged, backup} {
+		n.wipe()
+		code, stdout, stderr := runNode(t, c.dir, append(n.args, "-restore", file)...)
+		const keys = `(MAINTENANCE|DEBUG|POOL)`
+		if code != 0 || !slices.Equal(found(stderr, keys), []string{"DEBUG", "MAINTENANCE"}) || len(found(stdout, keys)) > 0 {
+			t.Fatalf("-restore %s: got status %d and %s%s, want the two active reverts on stderr", file, code, stdout, stderr)
+		}
+	}
+	n.forgetOldCluster(t)
+	n.env = []string{"TEST_CLOCK_OFFSET=2h"}
+	c.start()
+	eventually(t, waitTimeout, func() error {
+		if e := n.get(t, "web", "MAINTENANCE"); e.Value != "off" {
 			return fmt.Errorf("got %+v, want the reverted value", e)
 		}
 		return nil
 	})
-	if code, _, log := runNode(t, restored.dir, "-restore", file, "-config", restored.config, "-node", "node1"); code != 0 {
-		t.Fatalf("-restore: status %d, %s", code, log)
+	revert := n.lastEvent(t, "web")
+	if revert.Revision <= restoreGap || !slices.Contains(strings.Fields(revert.Comment), overdue) {
+		t.Errorf("got %s, want the revert of revision %s, after the gap", revert.raw, overdue)
 	}
-	restored.start()
-	if resp := restored.leader().request(t, "GET", "/api/v1/reverts?consistent", ""); !strings.HasPrefix(string(resp.body), `{"items":[],`) {
-		t.Errorf("restored reverts: got %v, want none", resp)
+
+	s := newShell(t, adminKey, n)
+	s.wantExit(0, "", "log web", fmt.Sprint(revert.Revision), "MAINTENANCE")
+	if list := s.mustRun("keep"); !strings.Contains(list, "DEBUG") || strings.Contains(list, "MAINTENANCE") {
+		t.Errorf("got the reverts\n%swant only that of DEBUG", list)
 	}
-	if e := restored.leader().get(t, "web", "k"); e.Value != "2" {
-		t.Errorf("restored key: got %+v, want 2", e)
-	}
+	s.mustRun("keep", pending)
+	s.wantExit(1, "", "keep "+pending)
+	s.wantExit(0, "", "get web", "MAINTENANCE=off", "DEBUG=on", "POOL=20")
+	s.mustRun("undo", "web", pending, "-y")
+	s.mustRun("undo", "web", fmt.Sprint(revert.Revision), "-y")
+	s.wantExit(0, "", "get web", "MAINTENANCE=on", "DEBUG=off")
 }
 
 // TestQuorumLossAfterPowerFailure checks that a survivor that has discarded state.db serves nothing,

@@ -31,6 +31,22 @@ PORTS = [7010, 7011, 7020, 7021, 7030, 7031, 7040]
 # The parts of a dump, besides the diffs, that change when the revert from fill.py fires.
 CHANGED_BY_REVERT = {"consul api", "namespaces", "reverts", "summary", "web"}
 
+# These releases left the scheduled reverts out of a backup.
+BACKUP_LACKS_REVERTS = {
+    "0705d5a",
+    "3d21f5b",
+    "ee482c3",
+    "c9cc66a",
+    "f4ec7a0",
+    "2d1cdcc",
+    "651188fa",
+    "c358db7",
+    "efd40da2",
+    "eefd04cc",
+    "e5e2c1d6",
+    "c190e26f",
+}
+
 
 @dataclass
 class User:
@@ -166,8 +182,7 @@ def check_backup(binary: Path, directory: Path, expected: JSON) -> Iterator[str]
         yield f"-restore failed: {done.stderr}"
         return
     with cluster(binary, directory) as urls:
-        # A restore drops the scheduled reverts.
-        yield from compare_node(urls[0], expected | {"reverts": []}, "restored")
+        yield from compare_node(urls[0], expected, "restored")
 
 
 def check_sample(binary: Path, archive: Path) -> Iterator[str]:
@@ -177,6 +192,8 @@ def check_sample(binary: Path, archive: Path) -> Iterator[str]:
         subprocess.run(["tar", "-xzf", archive, "--no-same-owner", "-C", directory], check=True)
         expected = json.loads((directory / "expected.json").read_text())
         yield from check_data(binary, directory, expected, store_format)
+        if archive.name.removesuffix(".tar.gz").split("-")[1] in BACKUP_LACKS_REVERTS:
+            expected["reverts"] = []
         yield from check_backup(binary, directory, expected)
 
 
