@@ -705,3 +705,24 @@ func (w *rebuildModel) finish() {
 		change.machine.wantSalvaged(filepath.Base(dir), change.value)
 	}
 }
+
+// TestClaimedDirectory checks where local commands send the admin key between init and the restart.
+func TestClaimedDirectory(t *testing.T) {
+	t.Parallel()
+	for address, want := range map[string]string{defaultServerURL: defaultServerURL, "http://127.0.0.1:5002": ""} {
+		cfg := defaultConfig()
+		cfg.Cluster.NodeId, cfg.Storage.DataPath = "node1", t.TempDir()
+		if err := os.Mkdir(cfg.nodeDir(), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		for name, content := range map[string]string{addressFile: address + "\n", adminKeyFile: adminKey, raftLogFile: ""} {
+			writeFile(t, filepath.Join(cfg.nodeDir(), name), content)
+		}
+		if err := cfg.claimNodeDir(cfg.nodeDir()); err != nil || cfg.mayDiscardData() {
+			t.Errorf("%s: the next start may discard the data (%v)", address, err)
+		}
+		if local, err := findLocalServer(cfg.Storage.DataPath); err != nil || local.url != want {
+			t.Errorf("%s: local commands use %q (%v), want %q", address, local.url, err, want)
+		}
+	}
+}
