@@ -450,9 +450,16 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 		return existing
 	}
 	client := &apiClient{credentials: credentials{key: adminKey}, urls: []string{n.url}, http: http.DefaultClient}
+	n.put(t, ns, "A", "1") // read needs the namespace
 	changed := 0
 	for range 60 {
 		for key, value := range randomSettings(secret, secret) {
+			// The server refuses plaintext for a variable that is a secret, so give each only one kind.
+			for other, old := range read() {
+				if strings.EqualFold(envName(other), envName(key)) && isEncrypted(old.Value) != isEncrypted(value) {
+					n.delete(t, ns, other)
+				}
+			}
 			n.put(t, ns, key, value)
 		}
 		existing := read()

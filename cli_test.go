@@ -186,8 +186,8 @@ func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// scriptStored implements "stored NAMESPACE KEY[=VALUE]...". It appends the write to the Raft log of the
-// stopped server, which then applies it like an entry of an older leader, without any check.
+// scriptStored implements "stored NAMESPACE KEY[=VALUE]...". It appends the write to the Raft log
+// of the stopped server, which then applies it like an entry of an older leader, without any check.
 func scriptStored(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: stored NAMESPACE KEY[=VALUE]...")
