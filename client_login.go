@@ -25,10 +25,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-const (
-	defaultServerURL = "http://127.0.0.1:5000"
-	loginKeySource   = `your saved login (remove it with "confman logout")`
-)
+const loginKeySource = `your saved login (remove it with "confman logout")`
 
 // A serverChoice records how selectServer chose the server.
 type serverChoice struct {

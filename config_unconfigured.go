@@ -12,7 +12,7 @@
 //	dirAdopted       any      listed     as before       kept       listing admin.key in the file
 //
 // "Discarded" means that -restore, or a start with API keys, empties the directory if nothing is
-// stored in it; see discardUnusedData. -restore also does that in dirClaimed.
+// stored in it; see discardUnusedData. -restore also does that in dirClaimed and dirRetired.
 //
 // A reload with API keys leads to dirRetired instead if the server has stored something and keeps
 // its nodes, and so does init if the server is not at the default address. Otherwise a reload and
@@ -32,6 +32,9 @@ import (
 	"strconv"
 	"strings"
 )
+
+// defaultServerURL is where an unconfigured server listens, unless that port is taken.
+const defaultServerURL = "http://127.0.0.1:5000"
 
 // A dirState is a row of the table above.
 type dirState int
@@ -102,7 +105,7 @@ func (s dirStatus) ranUnconfigured() bool {
 func (c *config) mayDiscardData() bool {
 	s := c.dirStatus()
 	if c.flags.restoreFile != "" {
-		return s.ranUnconfigured() || s.state == dirClaimed
+		return s.ranUnconfigured() || s.state == dirClaimed || s.state == dirRetired
 	}
 	return s.ranUnconfigured() && !c.generatesAdminKey
 }
