@@ -69,23 +69,34 @@ func (a *authenticator) handleFileKeysRPC(_ context.Context, q url.Values) (any,
 // that responds.
 func (a *authenticator) deleteKey(c *request) error {
 	name := c.r.PathValue("name")
-	remote, unread := queryPeers[[]apiKey](c.r.Context(), a.node, "/filekeys?name="+url.QueryEscape(name))
+	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())/5) // a hung member must not prevent it
+	defer cancel()
+	remote, unread := queryPeers[[]apiKey](ctx, a.node, "/filekeys?name="+url.QueryEscape(name))
 	listed := slices.Concat(append(remote, a.fileKeysNamed(name))...)
 	err := a.revoke(c, name, listed)
 
-	unreadNote := strings.Join(unread, ", ") + " did not report the API keys in its file; " +
-		"if that may hold another secret under this name, revoke it again when the node responds"
-	if errors.Is(err, errNotFound) && unread != nil {
-		return &problem{kind: errNotFound, code: codeNoAPIKey, detail: asProblem(err).detail + "; " + unreadNote}
+	var notes []string
+	if err == nil && len(listed) > 0 {
+		notes = append(notes, "the API key is revoked on every node; "+revokedEntryAdvice+" in each configuration file, and reload")
+	}
+	if unread != nil {
+		notes = append(notes, strings.Join(unread, ", ")+" did not report the API keys in its file; "+
+			"if that may hold another secret under this name, revoke it again when the node responds")
+	}
+	if errors.Is(err, errNotFound) {
+		return &problem{kind: errNotFound, code: codeNoAPIKey, detail: strings.Join(slices.Insert(notes, 0, asProblem(err).detail), "; ")}
 	}
 	if err != nil {
 		return err
 	}
-	if len(listed) > 0 && unread != nil {
-		c.w.Header().Set(headerNote, unreadNote)
+	if notes != nil {
+		c.w.Header().Set(headerNote, strings.Join(notes, "; "))
 	}
 	return c.sendNoContent(http.StatusNoContent)
 }
+
+// revokedEntryAdvice does not only say to delete the entry, because a file needs at least one API key.
+const revokedEntryAdvice = "delete its entry, or replace it if it is the last one,"
 
 // revoke deletes the stored API keys with a name, and revokes those that files list under it.
 func (a *authenticator) revoke(c *request, name string, listed []apiKey) error {
@@ -151,7 +162,7 @@ func (v *view) storedKeysNamed(name string) (keys []apiKey) {
 // nothingToRevoke returns the error for a name that no valid API key has.
 func nothingToRevoke(r *http.Request, name string, isListed bool) error {
 	if isListed {
-		detail := "API key " + truncate(name, 140) + " is already revoked; delete it from the configuration files"
+		detail := "API key " + truncate(name, 140) + " is already revoked"
 		return cmp.Or(checkAPIKeyCondition(r, nil), error(&problem{kind: errNotFound, code: codeNoAPIKey, detail: detail}))
 	}
 	return cmp.Or(checkKeyName(name), checkAPIKeyCondition(r, nil), noAPIKeyError(name))
@@ -177,5 +188,5 @@ func (a *authenticator) revokedWarnings() []string {
 	if names == nil {
 		return nil
 	}
-	return []string{"its file still lists revoked API keys; delete " + joinKeys(uniqueStrings(names)) + ", and reload it"}
+	return []string{"its file still lists the revoked API key " + joinKeys(uniqueStrings(names)) + "; " + revokedEntryAdvice + " and reload"}
 }

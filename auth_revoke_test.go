@@ -60,6 +60,8 @@ func TestRevokeFileKey(t *testing.T) {
 	watches.expect(http.StatusUnauthorized)
 	awaitAccess(t, secrets[leader.id], http.StatusUnauthorized, leader)
 	s.mustFail(1, down.id, "key", "rm", name)
+	up.addKey(t, "stored", "reader", "app")
+	s.wantExit(0, "", "key rm stored", down.id+" did not")
 
 	down.start()
 	awaitAccess(t, secrets[down.id], http.StatusOK, down)
@@ -141,6 +143,14 @@ func TestRevokeGeneratedKey(t *testing.T) {
 	second := strings.TrimSpace(s.wantExit(0, "", "key add second -role admin"))
 	newShell(t, second, n).mustFail(1, "admin.key", "key", "rm", "admin")
 	s.wantExit(0, "", "key rm second")
+
+	// Once configured API keys have replaced it, it does not return without them.
+	c.configure(func(doc map[string]any) { doc["Auth"] = map[string]any{"ApiKeys": []any{}} }, withAPIKey(adminKey, "ops", "admin"))
+	n.reload()
+	c.configure(func(doc map[string]any) { delete(doc, "Auth") })
+	n.reload()
+	awaitAccess(t, strings.TrimSpace(string(generated)), http.StatusUnauthorized, n)
+	awaitAccess(t, strings.TrimSpace(text(t, n.data+"/admin.key")), http.StatusOK, n)
 }
 
 // TestRemovedNodeServesNothing checks every read of a node that has been removed, as an admin of its own

@@ -17,6 +17,7 @@
 // A reload with API keys leads to dirRetired instead if the server has stored something and keeps
 // its nodes, and so does init if the server is not at the default address. Otherwise a reload and
 // init each delete one file, so together they lead to dirConfigured.
+// From dirRetired, a server without API keys generates a new admin key.
 // readDirStatus is the only function that derives the state.
 
 package main
@@ -116,6 +117,11 @@ func (c *config) mayDiscardData() bool {
 func (c *config) loadAdminKey() (generated bool, err error) {
 	if !c.generatesAdminKey {
 		return false, c.retireAdminKey()
+	}
+	if s := c.dirStatus(); s.state == dirRetired && s.key != "" { // it must not become valid again
+		if err := removeFromNodeDir(c.nodeDir(), adminKeyFile); err != nil {
+			return false, err
+		}
 	}
 	if err := c.writeAddress(c.apiURL() + "\n"); err != nil {
 		return false, err

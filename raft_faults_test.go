@@ -1534,3 +1534,14 @@ func TestRemovalWhileStopped(t *testing.T) {
 	awaitAccess(t, adminKey, http.StatusServiceUnavailable, followers[0])
 	followers[0].stop()
 }
+
+// TestRevocationBesideHungNode checks that the wait for a member's file leaves time for the revocation.
+func TestRevocationBesideHungNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader, withConfig("Cluster", "RequestTimeout", 1000))
+	leader, followers := c.roles()
+	followers[0].pause()
+	leader.retryUntilStatus(t, "DELETE", "/api/v1/keys/Service", "", http.StatusNotFound,
+		http.StatusNoContent, http.StatusServiceUnavailable, http.StatusGatewayTimeout)
+	awaitAccess(t, readerKey, http.StatusUnauthorized, leader)
+}

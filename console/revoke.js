@@ -136,8 +136,6 @@ export function revoke(key, all) {
         ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
         : 'The API key stops working immediately. This cannot be undone.'),
       namesakes.length > 1 && h('p', `${namesakes.length} API keys have this name, and all of them will be revoked.`),
-      namesakes.some(({source}) => source === 'file') &&
-        h('p', 'Afterwards, delete it from the configuration file of every node, and reload them.'),
       remaining,
       h('section', h('h3', 'What it has read'), reads),
     ],
@@ -146,7 +144,7 @@ export function revoke(key, all) {
     async onSaved(_body, _request, headers) {
       const note = headers?.get('Confman-Note')
       if (await isDone && !note) return
-      const title = ['Revoked API key ', mono(name)], body = [note && callout('warning', note + '.'), remaining]
+      const title = ['Revoked API key ', mono(name)], body = [note && callout('warning', note[0].toUpperCase() + note.slice(1) + '.'), remaining]
       openDialog({title, isWide: true, body, actions: submitButton('Close')})
     },
   })
