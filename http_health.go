@@ -175,6 +175,7 @@ func (s *server) serveMetrics(c *request) error {
 	gauge("waits", float64(s.streams.polls))
 	s.streams.mu.Unlock()
 
+	gauge("backup_time_seconds", n.backups.unixTime())
 	gauge("disk_free_bytes", float64(n.disk.free.Load()))
 	gauge("disk_needed_bytes", float64(n.disk.requiredFree()))
 	gauge(`file_bytes{file="state.db"}`, float64(n.disk.stateSize.Load()))

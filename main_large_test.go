@@ -100,7 +100,20 @@ func (n *node) startSnapshot() {
 	})
 }
 
-// BenchmarkLargeStore runs an operator's jobs on a million events, which take 2 GB. It needs 15 GB of
+// untilDailyBackup calls step at least once, and then until the node has a recent daily backup.
+func (n *node) untilDailyBackup(step func()) {
+	for {
+		step()
+		if info, err := os.Stat(n.dailyBackup()); err == nil && time.Since(info.ModTime()) < time.Hour {
+			return
+		}
+		if strings.Contains(n.logOutput(), "cannot write the daily backup") {
+			n.tb.Fatal("the daily backup has failed")
+		}
+	}
+}
+
+// BenchmarkLargeStore runs an operator's jobs on a million events, which take 2 GB. It needs 25 GB of
 // disk space. Each job on a running node starts with an empty page cache.
 func BenchmarkLargeStore(b *testing.B) {
 	skipWithoutProc(b)
@@ -150,6 +163,23 @@ func BenchmarkLargeStore(b *testing.B) {
 	measureCommand("restore", "restored", append(slices.Clone(n.args), "-restore", file)...)
 	n.start()
 	measure("rebuild", c.waitReady)
+	n.untilDailyBackup(func() { time.Sleep(100 * time.Millisecond) })
+	n.stop()
+	n.ageDailyBackup(backupInterval)
+	n.evictFiles()
+	n.start()
+	c.waitReady()
+	var writes []time.Duration
+	measure("daily-backup", func() {
+		n.untilDailyBackup(func() {
+			start := time.Now()
+			n.put(b, "app0", "busy", fmt.Sprint(len(writes)))
+			writes = append(writes, time.Since(start))
+			time.Sleep(25 * time.Millisecond)
+		})
+	})
+	slices.Sort(writes)
+	b.ReportMetric(quantile(writes, 0.99).Seconds()*1000, "daily-backup-write-p99-ms")
 	reboot()
 	measureCommand("backup", "revision", "backup", file)
 	reboot()

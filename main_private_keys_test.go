@@ -84,11 +84,11 @@ func (c *smallCompany) setSecret(name, value string) {
 	c.secrets[name] = value
 }
 
-// backUp takes the nightly backup, and copies it to the safe.
+// backUp takes a backup, and copies it to the safe.
 func (c *smallCompany) backUp(name string) {
 	c.t.Helper()
 	c.server.root().run(c.blockWith("docs/first-week.md", "confman backup"))
-	c.server.root().run("cp /var/lib/confman.backup /mnt/safe/" + name)
+	c.server.root().run("cp confman.backup /mnt/safe/" + name)
 }
 
 // addHostCredentials creates an API key, whose link the terminal shows, and shares with prod-2.age.

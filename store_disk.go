@@ -259,6 +259,14 @@ func (d *disk) reserve(what string, size uint64) (release func(), err error) {
 	return func() { d.reserved.Add(-size) }, nil
 }
 
+// reserveSpare is reserve for a copy that can wait, and so must leave the space that writes need.
+func (d *disk) reserveSpare(size uint64) (release func(), err error) {
+	if need, free := d.reserved.Load()+size+d.requiredFree(), d.free.Load(); free < need {
+		return nil, fmt.Errorf("that requires %d MiB of free disk space, but there are %d; free some space", need>>20, free>>20)
+	}
+	return d.reserve("the store", size)
+}
+
 // withDiskFullAdvice adds the next step to err if it reports a full disk.
 func withDiskFullAdvice(err error) error {
 	if errors.Is(err, errnoDiskFull) {

@@ -3,7 +3,7 @@
 import {pollStatus} from './store.js'
 import {linkButton, badge, icon, pageHeader, recordCell, recordTable} from './components.js'
 import {state, on} from './state.js'
-import {count, duration, mono, number} from './format.js'
+import {ago, count, duration, mono, number} from './format.js'
 import {h, patch} from './dom.js'
 
 export const isReachable = node => node.role !== 'unreachable'
@@ -76,6 +76,7 @@ function nodeRow(node, newest) {
       h('p.hint', node.stalenessMs < 0 ? 'staleness unknown' : `at most ${duration(node.stalenessMs)} stale`)]),
     recordCell('Version', node.version || '–'),
     recordCell('Disk free', node.diskFreeBytes < 0 ? '–' : (node.diskFreeBytes / 1e9).toFixed(0) + ' GB'),
+    recordCell('Daily backup', node.backupTime ? ago(node.backupTime) : isUp ? h('span.muted', 'none') : '–'),
     recordCell('Problem',
       problems.length ? problems.map(problem => badge(problem, isUp ? 'warning' : 'danger')) : h('span.muted', 'none')))
 }
@@ -100,7 +101,7 @@ export async function clusterView(route, signal) {
   on('status', draw, signal)
   const timer = setInterval(() => signal.aborted ? clearInterval(timer) : document.hidden || pollStatus(), 1500)
 
-  const columns = ['Node', 'Role', 'Revision', 'Lag', 'Version', 'Disk free', 'Problem']
+  const columns = ['Node', 'Role', 'Revision', 'Lag', 'Version', 'Disk free', 'Daily backup', 'Problem']
   const header = pageHeader({
     title: 'Cluster', description: 'Updated live.', actions: linkButton('API reference', 'swagger'),
   })

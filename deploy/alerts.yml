@@ -107,6 +107,14 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
+      - alert: ConfmanBackupIsOld
+        # The time is NaN without a backup. A node that has just started needs a while for its next one.
+        expr: (confman_backup_time_seconds unless time() - confman_backup_time_seconds < 26 * 3600) and confman_revision > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no daily backup from the last 26 hours."
+          description: "confman status gives the reason."
       - alert: ConfmanIssuerUnreadable
         expr: confman_issuer_up == 0
         for: 10m

@@ -128,5 +128,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # Six times state.db: enough for 350 MB, or about 170,000 changes of 2 KB.
+          # Eight times state.db: enough for 260 MB, or about 130,000 changes of 2 KB.
           requests: {storage: 2Gi}

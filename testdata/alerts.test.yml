@@ -85,6 +85,31 @@ tests:
               summary: "The certificate of node1 expires in 13d 0h 0m 0s."
               description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
 
+  # node1 has stopped writing backups, node2 writes them, node3 has never written one, and node4 has no data.
+  - interval: 5m
+    input_series:
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node1"}', values: 0x360}
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node2"}', values: 0x288 86400x72}
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node3"}', values: NaNx360}
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node4"}', values: NaNx360}
+      - {series: 'confman_revision{job="confman", instance="node1"}', values: 7x360}
+      - {series: 'confman_revision{job="confman", instance="node2"}', values: 7x360}
+      - {series: 'confman_revision{job="confman", instance="node3"}', values: 0x300 7x60}
+      - {series: 'confman_revision{job="confman", instance="node4"}', values: 0x360}
+    alert_rule_test:
+      - {alertname: ConfmanBackupIsOld, eval_time: 25h30m}
+      - alertname: ConfmanBackupIsOld
+        eval_time: 28h
+        exp_alerts:
+          - exp_labels: {job: confman, instance: node1, severity: warning}
+            exp_annotations:
+              summary: "node1 has no daily backup from the last 26 hours."
+              description: "confman status gives the reason."
+          - exp_labels: {job: confman, instance: node3, severity: warning}
+            exp_annotations:
+              summary: "node3 has no daily backup from the last 26 hours."
+              description: "confman status gives the reason."
+
   # A single crash needs nobody. An outage does, and is not a stopped rollout.
   - interval: 15s
     input_series:

@@ -1,0 +1,277 @@
+// This file holds the daily backup. Every node keeps one in its own directory, so that an ordinary
+// backup of the machine's files has a consistent copy. That needs no credential and no scheduler.
+//
+// The file is the only state: its modification time is the schedule, and its revision shows which
+// redactions it predates. So a restart neither delays nor repeats a backup.
+
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+const (
+	backupInterval = 24 * time.Hour
+
+	// backupGrace is how late a backup may be before the node warns. deploy/alerts.yml and the cron
+	// line in the manual allow the same.
+	backupGrace = 2 * time.Hour
+
+	backupPollInterval = 2 * time.Second
+
+	// backupBytesPerSecond is a low estimate of how fast a node copies its store.
+	backupBytesPerSecond = 40 << 20
+)
+
+// A dailyBackup keeps the dailyBackupFile of a node current.
+type dailyBackup struct {
+	node   *raftNode
+	status atomic.Pointer[backupStatus] // nil before the first poll
+
+	// Only run uses these.
+	cleanThrough uint64    // no revision after the file's, up to this one, has removed a value
+	retryAt      time.Time // of the next attempt
+	failures     int       // in a row
+}
+
+// A backupStatus describes the daily backup as of the latest poll.
+type backupStatus struct {
+	writtenAt time.Time // zero if the file is missing
+	dueSince  time.Time // when this process found the next one due, or zero
+	isExposed bool      // the file may hold a value that has since been removed
+	failure   error     // of the latest attempt since dueSince
+}
+
+func (b *dailyBackup) path() string { return filepath.Join(b.node.disk.dir, dailyBackupFile) }
+
+// run replaces the file whenever that is due, until the node stops.
+func (b *dailyBackup) run() error {
+	n := b.node
+	for pause := time.Duration(0); sleepContext(n.ctx, pause); pause = backupPollInterval {
+		status := b.poll()
+		b.status.Store(&status)
+		isCurrent := !n.readIndex.isTooStale() && !n.members.removed.Load() && !n.disk.logLost.Load()
+		isTurn := time.Since(status.dueSince) >= b.stagger() && time.Now().After(b.retryAt)
+		if status.dueSince.IsZero() || !isCurrent || !isTurn {
+			continue
+		}
+
+		start := time.Now()
+		n.log.Info("writing the daily backup")
+		revision, err := b.write()
+		if n.ctx.Err() != nil {
+			break
+		}
+		b.finishAttempt(status, err, time.Since(start))
+		if err == nil {
+			n.log.Info("daily backup written", "revision", revision, "took", time.Since(start))
+		}
+	}
+	return nil
+}
+
+// finishAttempt publishes the outcome of an attempt, and decides when the next may start.
+func (b *dailyBackup) finishAttempt(status backupStatus, err error, took time.Duration) {
+	pause := 4 * took // a series of redactions must leave most of the time to requests
+	if err == nil {
+		b.failures = 0
+		b.status.Store(&backupStatus{writtenAt: time.Now()})
+	} else {
+		b.node.log.Warn("cannot write the daily backup", "error", err)
+		pause = max(pause, min(backupPollInterval<<min(b.failures, 10), 10*time.Minute))
+		b.failures++
+		status.failure = err
+		b.status.Store(&status)
+	}
+	b.retryAt = time.Now().Add(pause)
+}
+
+// stagger returns how long this node lets a due backup wait, so that the members take turns. A
+// write needs only a quorum, so it then never waits for a disk that is busy with a backup.
+func (b *dailyBackup) stagger() time.Duration {
+	turn := max(slices.Index(memberIDs(b.node.members.all()), b.node.id), 0)
+	copyTime := time.Duration(b.node.disk.stateSize.Load()/(backupBytesPerSecond/1000)) * time.Millisecond
+	return min(time.Duration(turn)*copyTime, backupGrace/4)
+}
+
+// poll returns the current status.
+func (b *dailyBackup) poll() (status backupStatus) {
+	if info, err := os.Stat(b.path()); err == nil {
+		status.writtenAt = info.ModTime()
+		status.isExposed = b.predatesRemoval()
+	}
+	// A file from the future was written while the clock was wrong.
+	isOld := time.Since(status.writtenAt).Abs() >= backupInterval
+	hasData := b.node.store.applied().Revision > 0
+	if !hasData || !isOld && !status.isExposed {
+		return status
+	}
+	status.dueSince = time.Now()
+	if last := b.status.Load(); last != nil && !last.dueSince.IsZero() {
+		status.dueSince, status.failure = last.dueSince, last.failure
+	}
+	return status
+}
+
+// predatesRemoval reports whether the audit log may have a redaction after the file's revision. It
+// reads each event once.
+func (b *dailyBackup) predatesRemoval() (found bool) {
+	saved, _ := b.savedRevision() // write reports the error
+	b.cleanThrough = max(b.cleanThrough, saved)
+	for more := true; more && !found && b.node.ctx.Err() == nil; {
+		err := b.node.store.view(func(v *view) error {
+			b.cleanThrough, found, more = v.nextRemoval(b.cleanThrough)
+			return nil
+		})
+		found = found || err != nil
+	}
+	return found
+}
+
+// nextRemoval looks for an event after a revision that removes values, or for a gap that may have held
+// one. It returns the revision through which there is none, and whether it has left any unread.
+func (v *view) nextRemoval(after uint64) (cleanThrough uint64, found, more bool) {
+	state := v.appliedState()
+	if v.dataFormat() < ops[opRedact].format || after >= state.Revision {
+		return max(after, state.Revision), false, false
+	}
+	if after < state.Trimmed.Rev {
+		return after, true, false
+	}
+	var budget scanBudget
+	for e := range v.eventsAfter(revisionEnd(after)) {
+		hasBudget := budget.take(e)
+		if e.removesValues() {
+			return after, true, false
+		}
+		if !hasBudget { // the events of one revision that follow the first remove nothing
+			return e.id.Rev, false, true
+		}
+	}
+	return state.Revision, false, false
+}
+
+// removesValues reports whether e is a redaction, or the rejection of a proposal. That is all a
+// redaction leaves if only a proposal held the value.
+func (e *eventRecord) removesValues() bool {
+	action := e.field("action")
+	if action != actionProposalClose {
+		return action == actionRedact
+	}
+	var summary proposalSummary
+	value := e.event().NewValue
+	return value == nil || json.Unmarshal([]byte(*value), &summary) != nil || summary.Outcome != outcomeApproved
+}
+
+// savedRevision returns the revision of the file, or 0 if that is missing or is not a backup.
+func (b *dailyBackup) savedRevision() (uint64, error) {
+	f, err := os.Open(b.path())
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	h, err := readBackupHeader(bufio.NewReader(f))
+	if _, isReadError := errors.AsType[*fs.PathError](err); isReadError {
+		return 0, err
+	}
+	return h.revision, nil
+}
+
+// write replaces the file, and returns the new one's revision.
+func (b *dailyBackup) write() (revision uint64, _ error) {
+	n := b.node
+	saved, err := b.savedRevision()
+	if err != nil {
+		return 0, err
+	}
+	if current := n.store.applied().Revision; saved > current {
+		return 0, fmt.Errorf("%s has revision %d, but this node is at %d, and may have lost its data; restore the file, or move it away",
+			b.path(), saved, current)
+	}
+
+	removeAbandoned(b.path()) // what a killed process has staged takes space too
+	n.disk.refreshUsage()
+	release, err := n.disk.reserveSpare(2 * n.disk.stateSize.Load()) // the spool and the new file
+	if err != nil {
+		return 0, err
+	}
+	defer release()
+	interrupt := func() error {
+		if !n.disk.hasSpace(true) {
+			return errors.New("the disk is nearly full; free some space")
+		}
+		return n.ctx.Err()
+	}
+
+	state, h, err := n.store.copyState(interrupt)
+	if err != nil {
+		return 0, err
+	}
+	defer state.Close()
+	return h.revision, fileOptions{private: true}.replace(b.path(), func(f *os.File) error {
+		_, err := io.WriteString(f, h.line())
+		// One large sync would hold up those of the Raft log.
+		for err == nil {
+			if _, err = io.CopyN(f, state, maxUnsyncedBytes/4); err == nil {
+				err = cmp.Or(f.Sync(), interrupt())
+			}
+		}
+		if err == io.EOF {
+			return nil
+		}
+		return err
+	})
+}
+
+// writtenAt returns the time of the file, or the zero time.
+func (b *dailyBackup) writtenAt() time.Time {
+	if status := b.status.Load(); status != nil {
+		return status.writtenAt
+	}
+	return time.Time{}
+}
+
+// unixTime is writtenAt for a gauge, which is NaN without a file.
+func (b *dailyBackup) unixTime() float64 {
+	if b.writtenAt().IsZero() {
+		return math.NaN()
+	}
+	return float64(b.writtenAt().Unix())
+}
+
+// warnings reports a backup that is overdue at now, with the reason. A node that has just started has
+// no reason yet, however old its file is.
+func (s *backupStatus) warnings(now time.Time) []string {
+	if s == nil || s.dueSince.IsZero() {
+		return nil
+	}
+	reason := s.failure
+	if reason == nil && now.Sub(s.dueSince) >= backupGrace {
+		reason = errors.New("the node has not been current, or its copy has not finished")
+	}
+	switch {
+	case reason == nil:
+		return nil
+	case now.Sub(s.writtenAt).Abs() > backupInterval+backupGrace:
+		return []string{"has no daily backup from the last 26 hours: " + reason.Error()}
+	case s.isExposed:
+		return []string{"its daily backup may still hold a redacted value: " + reason.Error()}
+	}
+	return nil
+}
