@@ -284,8 +284,14 @@ func TestDailyBackupSurvivesKill(t *testing.T) {
 		}
 		c.start()
 	}
-	n.ageDailyBackup(25 * time.Hour)
-	n.awaitDailyBackup(c.converge().Revision)
+	n.put(t, "app", "k", "last")
+	eventually(t, waitTimeout, func() error { // a backup in progress may replace the aged file
+		n.ageDailyBackup(25 * time.Hour)
+		if _, revision, err := n.readDailyBackup(); err != nil || revision < c.converge().Revision {
+			return fmt.Errorf("got revision %d (%v), want the last write", revision, err)
+		}
+		return nil
+	})
 	n.stop()
 	if left := staged(); len(left) > 0 {
 		t.Errorf("killed backups have left %q", left)

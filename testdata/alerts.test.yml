@@ -90,8 +90,8 @@ tests:
     input_series:
       - {series: 'confman_backup_time_seconds{job="confman", instance="node1"}', values: 0x360}
       - {series: 'confman_backup_time_seconds{job="confman", instance="node2"}', values: 0x288 86400x72}
-      - {series: 'confman_backup_time_seconds{job="confman", instance="node3"}', values: NaNx360}
-      - {series: 'confman_backup_time_seconds{job="confman", instance="node4"}', values: NaNx360}
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node3"}', values: NaN+0x360}
+      - {series: 'confman_backup_time_seconds{job="confman", instance="node4"}', values: NaN+0x360}
       - {series: 'confman_revision{job="confman", instance="node1"}', values: 7x360}
       - {series: 'confman_revision{job="confman", instance="node2"}', values: 7x360}
       - {series: 'confman_revision{job="confman", instance="node3"}', values: 0x300 7x60}
