@@ -96,14 +96,14 @@ func (l *lan) addNode(c *cluster, id, address, config string) *node {
 	return n
 }
 
-// TestStrangerCannotJoin starts three nodes with the specification's file, unchanged, and stops one. An
+// TestOutsiderCannotJoin starts three nodes with the specification's file, unchanged, and stops one. An
 // empty node that claims its ID from another address, and shares no admin API key, must stay out.
-func TestStrangerCannotJoin(t *testing.T) {
+func TestOutsiderCannotJoin(t *testing.T) {
 	t.Parallel()
 	if !inNetworkNamespace(t) {
 		return
 	}
-	const sampleKey, strangerAddress = "confman_prod_abc123", "10.0.1.66"
+	const sampleKey, outsiderAddress = "confman_prod_abc123", "10.0.1.66"
 	l := newLAN(t)
 	c := &cluster{tb: t, dir: t.TempDir()}
 	t.Cleanup(c.cleanUp)
@@ -126,13 +126,13 @@ func TestStrangerCannotJoin(t *testing.T) {
 	c.converge()
 
 	absent.stop()
-	file := strings.NewReplacer("10.0.1.12", strangerAddress, sampleKey, wrongKey).Replace(sampleConfig)
-	stranger := l.addNode(c, absent.id, strangerAddress, file)
-	l.start(stranger, "")
+	file := strings.NewReplacer("10.0.1.12", outsiderAddress, sampleKey, wrongKey).Replace(sampleConfig)
+	outsider := l.addNode(c, absent.id, outsiderAddress, file)
+	l.start(outsider, "")
 	checkStaysOut := func() error {
-		resp, err := do("GET", stranger.url+keyPath("app", "k")+"?stale", wrongKey, "")
+		resp, err := do("GET", outsider.url+keyPath("app", "k")+"?stale", wrongKey, "")
 		if err == nil && resp.status == http.StatusOK {
-			t.Fatalf("the stranger serves the settings: %v", resp)
+			t.Fatalf("the outsider serves the settings: %v", resp)
 		}
 		return err
 	}
@@ -141,26 +141,26 @@ func TestStrangerCannotJoin(t *testing.T) {
 			if err := checkStaysOut(); err != nil {
 				return err
 			}
-			if found(n.logOutput(), `(source=`+strangerAddress+`:.*Cluster\.Secret)`) == nil {
+			if found(n.logOutput(), `(source=`+outsiderAddress+`:.*Cluster\.Secret)`) == nil {
 				return fmt.Errorf("%s has logged no refusal with the source and the advice", n.id)
 			}
 			return nil
 		})
 	}
 
-	// The real node can return, because the stranger has not taken its place.
+	// The real node can return, because the outsider has not taken its place.
 	l.start(absent, "")
 	eventually(t, waitTimeout, absent.checkReady)
 	write(absent)
 	if err := checkStaysOut(); err != nil {
 		t.Error(err)
 	}
-	if code, st, err := stranger.status(); err != nil || code != http.StatusServiceUnavailable || st.Revision != 0 {
-		t.Errorf("the stranger: got %d %+v, %v; want 503 at revision 0", code, st, err)
+	if code, st, err := outsider.status(); err != nil || code != http.StatusServiceUnavailable || st.Revision != 0 {
+		t.Errorf("the outsider: got %d %+v, %v; want 503 at revision 0", code, st, err)
 	}
 	if resp := mustDo(t, "GET", absent.url+"/api/v1/cluster", sampleKey, ""); resp.status != http.StatusOK ||
-		strings.Contains(string(resp.body), strangerAddress) {
-		t.Errorf("got the cluster %v, want it without %s", resp, strangerAddress)
+		strings.Contains(string(resp.body), outsiderAddress) {
+		t.Errorf("got the cluster %v, want it without %s", resp, outsiderAddress)
 	}
 }
 
