@@ -42,14 +42,15 @@ type dailyBackup struct {
 	status atomic.Pointer[backupStatus] // nil before the first poll
 
 	// Only run uses these.
-	cleanThrough uint64    // no revision after the file's, up to this one, has removed a value
+	scannedFrom  uint64    // the file's revision at the latest poll
+	cleanThrough uint64    // no revision after that, up to this one, has removed a value
 	retryAt      time.Time // of the next attempt
 	failures     int       // in a row
 }
 
 // A backupStatus describes the daily backup as of the latest poll.
 type backupStatus struct {
-	writtenAt time.Time // zero if the file is missing
+	writtenAt time.Time // zero if the file is missing or damaged
 	dueSince  time.Time // when this process found the next one due, or zero
 	isExposed bool      // the file may hold a value that has since been removed
 	failure   error     // of the latest attempt since dueSince
@@ -109,12 +110,12 @@ func (b *dailyBackup) stagger() time.Duration {
 
 // poll returns the current status.
 func (b *dailyBackup) poll() (status backupStatus) {
-	if info, err := os.Stat(b.path()); err == nil {
-		status.writtenAt = info.ModTime()
-		status.isExposed = b.predatesRemoval()
+	saved, writtenAt, _ := b.inspect() // a file that cannot be read is due, and write reports the error
+	if !writtenAt.IsZero() {
+		status.writtenAt, status.isExposed = writtenAt, b.hasRemovalAfter(saved)
 	}
-	// A file from the future was written while the clock was wrong.
-	isOld := time.Since(status.writtenAt).Abs() >= backupInterval
+	age := time.Since(writtenAt)
+	isOld := age >= backupInterval || age < -time.Minute // a time in the future is from a wrong clock
 	hasData := b.node.store.applied().Revision > 0
 	if !hasData || !isOld && !status.isExposed {
 		return status
@@ -126,11 +127,12 @@ func (b *dailyBackup) poll() (status backupStatus) {
 	return status
 }
 
-// predatesRemoval reports whether the audit log may have a redaction after the file's revision. It
-// reads each event once.
-func (b *dailyBackup) predatesRemoval() (found bool) {
-	saved, _ := b.savedRevision() // write reports the error
-	b.cleanThrough = max(b.cleanThrough, saved)
+// hasRemovalAfter reports whether the audit log may have a redaction after the file's revision. It reads
+// each event once.
+func (b *dailyBackup) hasRemovalAfter(saved uint64) (found bool) {
+	if saved != b.scannedFrom {
+		b.scannedFrom, b.cleanThrough = saved, saved
+	}
 	for more := true; more && !found && b.node.ctx.Err() == nil; {
 		err := b.node.store.view(func(v *view) error {
 			b.cleanThrough, found, more = v.nextRemoval(b.cleanThrough)
@@ -176,27 +178,35 @@ func (e *eventRecord) removesValues() bool {
 	return value == nil || json.Unmarshal([]byte(*value), &summary) != nil || summary.Outcome != outcomeApproved
 }
 
-// savedRevision returns the revision of the file, or 0 if that is missing or is not a backup.
-func (b *dailyBackup) savedRevision() (uint64, error) {
-	f, err := os.Open(b.path())
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil
+// inspect returns the revision and the time of the file. Both are zero if that is missing, truncated or
+// not a backup.
+func (b *dailyBackup) inspect() (revision uint64, writtenAt time.Time, _ error) {
+	info, err := os.Stat(b.path())
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
+		return 0, time.Time{}, nil
 	}
 	if err != nil {
-		return 0, err
+		return 0, time.Time{}, err
+	}
+	f, err := os.Open(b.path())
+	if err != nil {
+		return 0, time.Time{}, err
 	}
 	defer f.Close()
 	h, err := readBackupHeader(bufio.NewReader(f))
 	if _, isReadError := errors.AsType[*fs.PathError](err); isReadError {
-		return 0, err
+		return 0, time.Time{}, err
 	}
-	return h.revision, nil
+	if err != nil || info.Size() != int64(len(h.line()))+h.size {
+		return 0, time.Time{}, nil
+	}
+	return h.revision, info.ModTime(), nil
 }
 
 // write replaces the file, and returns the new one's revision.
 func (b *dailyBackup) write() (revision uint64, _ error) {
 	n := b.node
-	saved, err := b.savedRevision()
+	saved, _, err := b.inspect()
 	if err != nil {
 		return 0, err
 	}
@@ -232,10 +242,10 @@ func (b *dailyBackup) write() (revision uint64, _ error) {
 				err = cmp.Or(f.Sync(), interrupt())
 			}
 		}
-		if err == io.EOF {
-			return nil
+		if err != io.EOF {
+			return err
 		}
-		return err
+		return os.Chtimes(f.Name(), time.Time{}, time.Now()) // a file server has a clock of its own
 	})
 }
 

@@ -83,7 +83,7 @@ func TestDailyBackup(t *testing.T) {
 	old.stop()
 	old.ageDailyBackup(72 * time.Hour)
 	old.start()
-	leader.ageDailyBackup(-72 * time.Hour)
+	leader.ageDailyBackup(-2 * time.Hour)
 	eventually(t, waitTimeout, func() error {
 		if resp, err := do("GET", old.url+"/api/v1/cluster", readerKey, ""); err == nil && strings.Contains(string(resp.body), "daily backup") {
 			t.Fatalf("a node that has just started warns: %v", resp)
@@ -141,7 +141,6 @@ func TestDailyBackupKeepsHigherRevision(t *testing.T) {
 		t.Error("a lower revision has replaced the file")
 	}
 	writeFile(t, n.dailyBackup(), "damaged")
-	n.ageDailyBackup(27 * time.Hour)
 	n.awaitDailyBackup(1)
 	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .* ok$`)
 }
@@ -189,6 +188,7 @@ func newTestBackup(t *testing.T) (*testStore, *dailyBackup) {
 func TestDailyBackupIsDue(t *testing.T) {
 	t.Parallel()
 	ts, b := newTestBackup(t)
+	first := text(t, b.path())
 	wantDue := func(after string, want bool) {
 		t.Helper()
 		for _, poller := range []*dailyBackup{b, {node: b.node}} {
@@ -206,6 +206,12 @@ func TestDailyBackupIsDue(t *testing.T) {
 	wantDue("a redaction that follows many events", true)
 	ts.apply(setCommand("app", "k", "4"))
 	wantDue("a write that follows the redaction's backup", false)
+	writeFile(t, b.path(), first)
+	wantDue("the return of a file from before the redaction", true)
+	if err := os.Truncate(b.path(), 1000); err != nil {
+		t.Fatal(err)
+	}
+	wantDue("a truncation", true)
 	ts.apply(redactCommand("app", "k", 100), setCommand("app", "k", "5"))
 	ts.apply(ts.trimCommand(ts.st.applied().Revision))
 	wantDue("a redaction whose event has been trimmed", true)
@@ -232,7 +238,7 @@ func TestDailyBackupLeavesSpace(t *testing.T) {
 	ts.apply(setCommand("app", "k", "3"))
 	b.node.disk.minFree = 1 << 60
 	_, err := b.write()
-	if saved, _ := b.savedRevision(); err == nil || saved != 2 {
+	if saved, _, _ := b.inspect(); err == nil || saved != 2 {
 		t.Errorf("on a full disk: got %v and revision %d, want an error and the old file", err, saved)
 	}
 }
