@@ -124,15 +124,6 @@ func futureCAError(certFile string, ca *x509.Certificate, names []string) error 
 		formatUTCSeconds(ca.NotBefore), formatUTCSeconds(time.Now()), shellPath(path), shellWord(strings.Join(names, ",")))
 }
 
-// certificateNames returns the host names and IP addresses for which a certificate is valid.
-func certificateNames(cert *x509.Certificate) []string {
-	names := slices.Clone(cert.DNSNames)
-	for _, ip := range cert.IPAddresses {
-		names = append(names, ip.String())
-	}
-	return names
-}
-
 // checkExternalCertificate checks that a certificate that init cannot renew covers addresses, and
 // warns if it expires soon.
 func checkExternalCertificate(file string, cert *x509.Certificate, addresses []string) error {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 
@@ -117,6 +118,15 @@ func installFallbackRoots() {
 		}
 	}
 	x509.SetFallbackRoots(pool)
+}
+
+// certificateNames returns the host names and IP addresses for which a certificate is valid.
+func certificateNames(cert *x509.Certificate) []string {
+	names := slices.Clone(cert.DNSNames)
+	for _, ip := range cert.IPAddresses {
+		names = append(names, ip.String())
+	}
+	return names
 }
 
 // isTrusted reports whether this machine's root CAs verify a chain, which starts with the leaf.
