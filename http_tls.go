@@ -10,9 +10,12 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,11 +24,15 @@ type certReloader struct {
 	certFile, keyFile string
 	log               *slog.Logger
 
-	mu             sync.Mutex // guards the fields below
-	pair           *tls.Certificate
-	stamp          string    // currentStamp at the latest reload
-	checkedAt      time.Time // when stamp was last compared with the files
-	rejectedAt     time.Time // when reload rejected the files; zero if they are in use
+	pair       atomic.Pointer[tls.Certificate]
+	isRejected atomic.Bool                // the latest reload rejected the files
+	members    atomic.Pointer[membership] // nil until the node has opened its store
+
+	mu             sync.Mutex // held while the files are checked; guards the fields below
+	stamp          string     // currentStamp at the latest reload
+	checkedAt      time.Time  // when stamp was last compared with the files
+	removed        []string   // the addresses of the nodes that were removed through removedThrough
+	removedThrough uint64
 	warnedExpiring bool
 	warnedExpired  bool
 }
@@ -40,49 +47,99 @@ func newCertReloader(certFile, keyFile string, log *slog.Logger) (*certReloader,
 	return c, nil
 }
 
+// attach lets later certificates omit the addresses of the cluster's removed nodes. c may be nil.
+func (c *certReloader) attach(members *membership) {
+	if c != nil {
+		c.members.Store(members)
+	}
+}
+
 // getCertificate implements tls.Config.GetCertificate. It checks the files at most once a second.
 // It keeps serving the old certificate if the files do not match, as happens when one is written
 // before the other, or if clients would reject the new one.
 func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	c.mu.Lock()
+	if !c.mu.TryLock() { // a check may read the whole audit log, and must not delay other handshakes
+		return c.pair.Load(), nil
+	}
 	defer c.mu.Unlock()
 	if time.Since(c.checkedAt) < time.Second {
-		return c.pair, nil
+		return c.pair.Load(), nil
 	}
 	c.checkedAt = time.Now()
 	changed := c.currentStamp() != c.stamp
-	// Rejected files may have become valid or readable since, or the old certificate may have expired.
-	retry := !c.rejectedAt.IsZero() && time.Since(c.rejectedAt) > time.Minute
-	if changed || retry {
-		if err := c.reload(); err != nil && changed {
+	// Rejected files may have become valid or readable since, the old certificate may have expired,
+	// or this node may have learned of a removal.
+	if changed || c.isRejected.Load() {
+		err := c.reload()
+		c.isRejected.Store(err != nil)
+		if err != nil && changed {
 			c.log.Error("cannot use the new API certificate; keeping the old one", "error", err)
 		}
 	}
 	c.logExpiry()
-	return c.pair, nil
+	return c.pair.Load(), nil
 }
 
 // reload reads the files. On error, the old certificate remains in use.
 func (c *certReloader) reload() error {
 	c.stamp = c.currentStamp()
-	c.rejectedAt = time.Now()
 	pair, err := loadKeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return err
 	}
-	if c.pair != nil {
-		if err := checkReplacement(c.pair, pair); err != nil {
+	if old := c.pair.Load(); old != nil {
+		retired, err := c.retiredNames(missingNames(old, pair))
+		if err != nil {
+			return fmt.Errorf("look for removed nodes: %w", err)
+		}
+		if err := checkReplacement(old, pair, retired); err != nil {
 			return fmt.Errorf("clients would reject %s: %w (restart to use it anyway)", c.certFile, err)
 		}
 	}
-	c.pair = pair
-	c.rejectedAt = time.Time{}
+	c.pair.Store(pair)
 	c.log.Info("API certificate loaded",
 		"subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
 	if othersMay(c.keyFile, 0o007) {
 		c.log.Warn("the API's private key is world-readable; run chmod o= " + shellPath(c.keyFile))
 	}
 	return nil
+}
+
+// retiredNames returns those of names that are the address of a removed node, and of no member. It
+// reads the audit log only if there is a name, and each event only once.
+func (c *certReloader) retiredNames(names []string) (retired []string, _ error) {
+	members := c.members.Load()
+	if members == nil || len(names) == 0 {
+		return nil, nil
+	}
+	removed, through, err := members.removedAddresses(c.removedThrough)
+	if err != nil {
+		return nil, err
+	}
+	c.removed, c.removedThrough = uniqueStrings(c.removed, removed), through
+
+	// A node that is catching up may have applied the removal of its address, and not yet its return.
+	inUse := []string{members.node.cfg.self().Address}
+	for _, m := range members.all() {
+		inUse = append(inUse, m.Address)
+	}
+	for _, name := range names {
+		if containsHost(c.removed, name) && !containsHost(inUse, name) {
+			retired = append(retired, name)
+		}
+	}
+	return retired, nil
+}
+
+// containsHost reports whether addresses has a certificate's name, in any spelling.
+func containsHost(addresses []string, name string) bool {
+	ip := net.ParseIP(name)
+	return slices.ContainsFunc(addresses, func(address string) bool {
+		if ip != nil {
+			return ip.Equal(net.ParseIP(address))
+		}
+		return strings.EqualFold(strings.TrimSuffix(address, "."), strings.TrimSuffix(name, "."))
+	})
 }
 
 // currentStamp returns a string that changes whenever the contents or mode of either file do.
@@ -99,7 +156,7 @@ func (c *certReloader) currentStamp() (stamp string) {
 
 // logExpiry logs once when the certificate is about to expire, and once when it has expired.
 func (c *certReloader) logExpiry() {
-	notAfter := c.pair.Leaf.NotAfter
+	notAfter := c.pair.Load().Leaf.NotAfter
 	expired := time.Now().After(notAfter)
 	expiring := !expired && time.Until(notAfter) < expiryWarning
 	if expiring && !c.warnedExpiring {
@@ -131,10 +188,7 @@ func (c *certReloader) warnings(address string) (all []string) {
 	if time.Until(pair.Leaf.NotAfter) < expiryWarning {
 		all = append(all, expiryNotice(pair.Leaf, address))
 	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.rejectedAt.IsZero() {
+	if c.isRejected.Load() {
 		all = append(all, "cannot use its certificate files; see its log before you restart it")
 	}
 	return all
@@ -163,22 +217,17 @@ func certificateProblems(cfg *config) []string {
 	return problems
 }
 
-// checkReplacement returns an error if clients that accept old would reject next.
-func checkReplacement(old, next *tls.Certificate) error {
+// checkReplacement returns an error if clients that accept old would reject next, except
+// under one of the retired names.
+func checkReplacement(old, next *tls.Certificate, retired []string) error {
 	if err := checkValidity(next.Leaf); err != nil {
 		return err
 	}
 	if checkValidity(old.Leaf) != nil {
 		return nil // clients already reject the old one
 	}
-	names := slices.Clone(old.Leaf.DNSNames)
-	for _, ip := range old.Leaf.IPAddresses {
-		names = append(names, ip.String())
-	}
-	for _, name := range names {
-		if next.Leaf.VerifyHostname(name) != nil {
-			return fmt.Errorf("not valid for %s, which the old certificate covers", name)
-		}
+	if missing := withoutStrings(missingNames(old, next), retired); len(missing) > 0 {
+		return fmt.Errorf("not valid for %s, which the old certificate covers", strings.Join(missing, ", "))
 	}
 
 	for _, issuer := range parseChain(old)[1:] {
@@ -190,6 +239,11 @@ func checkReplacement(old, next *tls.Certificate) error {
 		return errors.New("this machine trusts the old issuer but not the new one; append the intermediate certificates to the file")
 	}
 	return nil
+}
+
+// missingNames returns the names that old covers and next does not.
+func missingNames(old, next *tls.Certificate) []string {
+	return slices.DeleteFunc(certificateNames(old.Leaf), func(name string) bool { return next.Leaf.VerifyHostname(name) == nil })
 }
 
 // checkValidity returns an error if the certificate has expired or is not yet valid.

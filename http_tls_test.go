@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -189,7 +190,7 @@ func TestCertificateErrors(t *testing.T) {
 		log.Reset()
 		end := time.Now().Add(tc.left)
 		for range 2 {
-			api.pair.Leaf.NotAfter, api.checkedAt = end, time.Time{}
+			api.pair.Load().Leaf.NotAfter, api.checkedAt = end, time.Time{}
 			if got := api.expiry(); got != float64(end.Unix()) {
 				t.Errorf("with %v left: got metric %v, want %v", tc.left, got, end.Unix())
 			}
@@ -391,4 +392,112 @@ func TestCertificateReloadRetry(t *testing.T) {
 		wantAfter(time.Second, "future")
 		wantAfter(200*day, "other host")
 	})
+}
+
+// TestCertificateWithoutRemovedNode checks that a new certificate may omit the address of a removed
+// node, and no other name. node3 is known as localhost, and the others as 127.0.0.1.
+func TestCertificateWithoutRemovedNode(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	pairFile := filepath.Join(dir, "api.pem") // holds both, so that no node sees a mismatched pair
+	install := func(subject string, names ...string) {
+		t.Helper()
+		certFile, keyFile := filepath.Join(dir, "next.crt"), filepath.Join(dir, "next.key")
+		(*testCert)(nil).issue(t, subject, func(c *x509.Certificate) {
+			c.IPAddresses, c.DNSNames = []net.IP{net.ParseIP("127.0.0.1")}, names
+		}).write(t, certFile, keyFile)
+		writeFile(t, keyFile, text(t, keyFile)+text(t, certFile))
+		if err := os.Rename(keyFile, pairFile); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const proxy, refusal = "proxy.example.com", "cannot use the new API certificate"
+	install("first", "LocalHost", proxy)
+	c := newCluster(t, 3, withConfig("Cluster", "Listen", "127.0.0.1"), func(doc map[string]any) {
+		doc["Tls"] = map[string]any{"Cert": pairFile, "Key": pairFile}
+		doc["Audit"] = map[string]any{"KeepEvents": 200}
+		doc["Cluster"].(map[string]any)["Nodes"].([]any)[2].(map[string]any)["Address"] = "localhost"
+	})
+	c.expectedErrors = append(c.expectedErrors, refusal)
+	for _, n := range c.nodes {
+		n.url = "https://" + n.api
+	}
+	c.start()
+	first, remaining, third := c.nodes[0], c.nodes[:2], c.nodes[2]
+
+	// await waits until the first two nodes serve a certificate, and have refused some in all.
+	await := func(subject string, refusals int) {
+		t.Helper()
+		for _, n := range remaining {
+			eventually(t, 30*time.Second, func() error { // a node must not take a minute to retry
+				conn, err := tls.Dial("tcp", n.api, &tls.Config{InsecureSkipVerify: true})
+				if err != nil {
+					return err
+				}
+				defer conn.Close()
+				served := conn.ConnectionState().PeerCertificates[0].Subject.CommonName
+				if got := strings.Count(n.logOutput(), refusal); served != subject || got != refusals {
+					return fmt.Errorf("%s serves %q after %d refusals, want %q after %d", n.id, served, got, subject, refusals)
+				}
+				return nil
+			})
+		}
+	}
+
+	t.Log("the file arrives before the removal")
+	install("early", proxy)
+	await("first", 1)
+	if resp := first.request(t, "DELETE", "/api/v1/cluster/nodes/node3", ""); resp.status != http.StatusNoContent {
+		t.Fatal(resp)
+	}
+	third.kill()
+	third.wipe()
+	await("early", 1)
+
+	t.Log("another name is missing too")
+	install("second", "LocalHost", proxy)
+	await("second", 1)
+	install("no proxy")
+	await("second", 2)
+
+	t.Log("retention has deleted the event, and the nodes have restarted")
+	removal := first.auditLog(t, "")[0].Revision
+	values := map[string]int{}
+	for round := range 8 {
+		for k := range 100 {
+			values[fmt.Sprint("k", k)] = round
+		}
+		body, _ := json.Marshal(values)
+		c.leader().patch(t, "app", string(body))
+	}
+	install("third", "LocalHost", proxy)
+	for _, n := range remaining {
+		eventually(t, waitTimeout, func() error {
+			if n.auditLog(t, "")[0].Revision <= removal+1 {
+				return errors.New("the removal has not been trimmed yet")
+			}
+			return nil
+		})
+	}
+	for _, n := range remaining {
+		n.stop()
+		n.start()
+		c.waitReady()
+	}
+	install("trimmed", proxy)
+	await("trimmed", 2)
+
+	t.Log("a member has the address again")
+	install("fourth", "LocalHost", proxy)
+	await("fourth", 2)
+	third.start()
+	third.waitForStatus(t, http.StatusServiceUnavailable, "this node is not a member")
+	apiPort, raftPort := third.ports()
+	body := fmt.Sprintf(`{"address": "localhost", "apiPort": %d, "raftPort": %d}`, apiPort, raftPort)
+	if resp := first.request(t, "PUT", "/api/v1/cluster/nodes/node3", body); resp.status != http.StatusCreated {
+		t.Fatal(resp)
+	}
+	c.converge()
+	install("no member", proxy)
+	await("fourth", 3)
 }
