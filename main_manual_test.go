@@ -106,6 +106,9 @@ var secretsUnchecked = map[string]string{
 	"docs/reference/sharing.md":       "it shows what an unfinished unshare leaves behind",
 }
 
+// pagesContinued maps a page to the one whose examples it continues.
+var pagesContinued = map[string]string{"docs/leavers.md": "docs/secrets.md"}
+
 // pagesOnHosts need systemd, so each has a test of its own in main_machines_test.go.
 var pagesOnHosts = []string{"docs/first-week.md", "docs/install.md", "docs/operations.md", "docs/recovery.md", "docs/run.md", "docs/sso.md"}
 
@@ -122,6 +125,11 @@ func TestManualCommands(t *testing.T) {
 		setup, ok := pageSetup[page]
 		if !ok {
 			setup = pageSetup[""]
+		}
+		if earlier := pagesContinued[page]; earlier != "" {
+			for _, b := range manualBlocks(t, earlier) {
+				setup += b.text
+			}
 		}
 		checks := "checkLogs\n"
 		if secretsUnchecked[page] == "" {

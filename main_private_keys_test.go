@@ -122,7 +122,7 @@ func (c *smallCompany) removeHostCredentials(spare string) {
 // leaverCommands returns the commands for a founder who had the spare: those that add a new one, and the rest.
 func (c *smallCompany) leaverCommands() (add, remove string) {
 	c.t.Helper()
-	const page = "docs/secrets.md"
+	const page = "docs/leavers.md"
 	block := c.blockWith(page, "spare-2", "in spare bo;", "in bo bo-dev;")
 	loop := strings.Index(block, "for name")
 	return block[:loop], c.blockWith(page, "key rm ana", "ana", "bo-dev") + block[loop:]
