@@ -1,168 +1,232 @@
 //go:build integration
 
-// A successor who has only sudo and the manual locks out a founder who had everything.
+// A successor follows "If an admin has left", and locks out a founder who had everything.
 
 package main
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
 
-// A succession is a cluster with an application's host. The founder has kept copies in /mnt/leaver, and
-// /mnt/safe holds what the list says to keep. Admin commands run as root on the first node.
+// A succession is a cluster with two hosts of an application, and three developers. The founder has kept
+// copies in /mnt/leaver.
 type succession struct {
 	*hostCluster
-	root *hostTerminal
-	app  *host
+	site *ansibleSite  // nil for a cluster installed by hand
+	me   *hostTerminal // on the successor's machine
+	apps []*host
 }
 
-// TestManualAdminLeaves follows "If an admin has left", loses every machine, and restores.
+var developers = []string{"cy", "dee", "eli"}
+
+// TestManualAdminLeaves follows the list for both kinds of installation. The cluster installed by hand has
+// once had a fourth node, and is finally restored from what the list says to save. The other has lost its
+// spare.
 func TestManualAdminLeaves(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
-	runConcurrently(t, []string{"with the spare", "without the spare"}, func(t *testing.T, name string) {
-		s := foundCluster(t)
-		s.replaceOperators()
-		s.rotateClusterSecret()
-		s.replaceCA()
-		s.root.mustFail("confman backup /var/lib/confman.backup")
-		s.logIn(s.nodes[0])
-		s.replaceSpare(name == "with the spare")
-		s.replaceOtherKeys()
-		s.root.run(`echo new-password | confman set shop-production -secret DB_PASSWORD
-			echo new-password | confman set shop-dev -secret DB_PASSWORD`)
-		awaitShop(s.app, 8000, "has 12 characters")
-
-		s.root.awaitCluster(3)
-		s.root.run(`confman secrets
-			[ "$(confman key -json | jq -r .name | sort | xargs)" = 'ci-2 shop-2 successor' ]
-			confman backup /mnt/safe/confman.backup
-			cp -r /etc/confman spare-2.age prod-2.age /mnt/safe/`)
-		s.app.root().run("cp -r /etc/shop /mnt/safe/")
-
+	t.Run("by hand", func(t *testing.T) {
+		s := foundByHand(t)
+		started := serviceTime(s.nodes[2], "ActiveEnter")
+		s.followList()
+		if serviceTime(s.nodes[2], "ActiveEnter") != started {
+			t.Error("a node has restarted")
+		}
+		s.checkLockedOut()
 		s.restoreElsewhere()
 		s.checkLockedOut()
+		s.checkOldNodeRefused()
+	})
+	t.Run("playbook", func(t *testing.T) {
+		s := foundWithPlaybook(t)
+		s.followList()
+		s.checkLockedOut()
+		if s.site.mustPlay("") {
+			t.Errorf("another run changed something:\n%s", s.site.control.run("cat output"))
+		}
+		s.site.mustRefuse("-e confman_dir=/mnt/leaver/confman", "overwrite=")
+		s.checkLockedOut()
+		s.checkOldNodeRefused()
 	})
 }
 
-func foundCluster(t *testing.T) *succession {
+func foundByHand(t *testing.T) *succession {
 	c := newHostCluster(t, threeAddresses...)
 	c.grow()
-	s := &succession{hostCluster: c, root: c.nodes[0].root()}
-	s.root.run("mkdir /mnt/leaver /mnt/safe")
-	s.root.run(s.blockWith("docs/secrets.md", "share -always '*' spare"))
-	s.root.run(s.blockWith("docs/first-week.md", "/etc/cron.d/confman"))
-	s.root.run(`echo the-old-password | confman set shop-production GREETING=hello -secret DB_PASSWORD
-		echo the-old-password | confman set shop-dev -secret DB_PASSWORD
-		confman set common-production LOG_LEVEL=warn
-		confman key add bo -role admin >/mnt/leaver/bo.apikey
-		confman key add ci -role admin >/mnt/leaver/ci.apikey
-		mv ~/.config/confman/age.key /mnt/leaver/bo.age
-		cp -r /etc/confman spare.age prod.age /mnt/leaver/
-		confman key add shop -role app -namespaces common-production,shop-production`)
-	for name, link := range map[string]string{"operators": c.adminLink, "shop": c.link} {
-		writeFile(t, c.share("leaver/"+name+".apikey"), found(link, `#key=([^/]*)`)[0])
+	first := c.nodes[0].admin()
+	fourth := c.boot("10.0.1.13")[0]
+	fourth.installPackage()
+	first.runPrinted(first.run("sudo confman init 10.0.1.13"))
+	first.awaitCluster(4)
+	first.run("confman node rm node4")
+	fourth.destroy()
+	for _, h := range c.nodes {
+		h.root().run("sed -i /node4/d /etc/confman/confman.json")
 	}
-	s.startApp("mkdir -m 0700 /etc/shop; cp /mnt/leaver/prod.age /etc/shop/; echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env")
-	awaitShop(s.app, 8000, "has 16 characters")
+
+	s := &succession{hostCluster: c, me: c.boot("10.0.9.1")[0].admin()}
+	s.me.run(`sudo install /mnt/confman /usr/local/bin/
+		confman login '` + c.adminLink + `'
+		mkdir -p /mnt/leaver/confman
+		ssh 10.0.1.10 sudo tar -C /etc/confman -c . | tar -C /mnt/leaver/confman -x`)
+	s.saveKey(c.adminLink, "leaver/operators.key")
+	s.populate()
 	return s
 }
 
-// startApp boots the application's host, and runs a script that fills /etc/shop.
-func (s *succession) startApp(configure string) {
-	s.app = s.boot("10.0.2.10")[0]
-	s.app.installPackage()
-	installShop(s.app, "shop", 8000)
-	s.app.root().run(configure)
-	s.app.root().run(s.blockWith("docs/run.md", "shop.service"))
+func foundWithPlaybook(t *testing.T) *succession {
+	requireTool(t, "ansible-playbook")
+	const page = "docs/install.md"
+	command, login, _ := strings.Cut(openGuide(t, page).snippet("ansible-playbook"), "\n")
+	site := &ansibleSite{hostCluster: &hostCluster{hostNetwork: newHostNetwork(t)}, command: command}
+	site.nodes = site.boot(threeAddresses...)
+	site.control = site.boot("10.0.9.1")[0].admin()
+	const environment = "export LC_ALL=C.UTF-8 ANSIBLE_PIPELINING=1 ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3\n"
+	site.control.run("cat >inventory <<'END'\n" + found(text(t, page), "(?s)```ini\n(.*?)```")[0] + "END")
+	site.control.run(environment + "sudo install /mnt/confman /usr/local/bin/; cp -r /mnt/deploy /mnt/confman_amd64.deb .")
+	if _, _, err := site.play(""); err != nil {
+		t.Fatal(err)
+	}
+	site.control.run(login)
+
+	// The site's terminal stays in the home directory.
+	s := &succession{hostCluster: site.hostCluster, site: site, me: site.control.host.terminal("successor", "")}
+	s.me.run(environment + `mkdir /mnt/leaver
+		cp -a production /mnt/leaver/confman
+		cp production/operators.key /mnt/leaver/`)
+	s.populate()
+	s.me.run("rm spare.age")
+	return s
 }
 
-// editFiles applies a jq filter to the file of each given node, and reloads that.
-func (s *succession) editFiles(filter string, nodes ...*host) {
-	s.t.Helper()
-	for _, h := range nodes {
-		h.root().run(`edited=$(jq '` + filter + `' /etc/confman/confman.json)
-			echo "$edited" >/etc/confman/confman.json
-			systemctl reload confman`)
+// populate creates the secrets and the other credentials, and starts the application.
+func (s *succession) populate() {
+	s.me.run(s.blockWith("docs/secrets.md", "share -always '*' spare"))
+	s.me.run(`echo the-old-password | confman set shop-production GREETING=hello -secret DB_PASSWORD
+		echo the-old-password | confman set shop-dev -secret DB_PASSWORD
+		confman set common-production LOG_LEVEL=warn
+		confman key add bo -role admin >/mnt/leaver/bo.key
+		mv ~/.config/confman/age.key /mnt/leaver/bo.age
+		cp spare.age prod.age /mnt/leaver/`)
+	addKey := func(name, grants string) {
+		s.me.run("confman key add " + name + " " + grants)
+		s.saveKey(s.link, "leaver/"+name+".key")
+	}
+	for _, name := range developers {
+		addKey(name, "-role admin -namespaces '*-dev' -reads '*'")
+		s.me.run(onLaptop(name, "confman login 'LINK'"))
+	}
+
+	addKey("shop", "-role app -namespaces common-production,shop-production")
+	s.apps = s.boot("10.0.2.10", "10.0.2.11")
+	for _, h := range s.apps {
+		h.installPackage()
+		installShop(h, "shop", 8000)
+		h.root().run(`systemctl disable --now confman
+			mkdir -m 0700 /etc/shop
+			cp /mnt/leaver/prod.age /etc/shop/
+			echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env`)
+		h.root().run(s.blockWith("docs/run.md", "shop.service"))
+	}
+	for _, h := range s.apps {
+		awaitShop(h, 8000, "has 16 characters")
 	}
 }
 
-// logIn logs root in on a node, with the successor's API key.
-func (s *succession) logIn(h *host) {
+// saveKey writes the API key in a link or in some output to a file in /mnt.
+func (s *succession) saveKey(printed, file string) {
 	s.t.Helper()
-	login := openGuide(s.t, "docs/recovery.md").snippet("-ca /etc/confman/api.crt")
-	h.root().retry(strings.TrimSpace(login) + " </mnt/safe/successor.apikey")
+	s.me.run("echo " + found(printed, `(cm_[\w-]{43})`)[0] + " >/mnt/" + file)
 }
 
-func (s *succession) replaceOperators() {
-	generated := strings.Split(strings.TrimSpace(s.root.run(s.blockWith("docs/recovery.md", "confman -keygen"))), "\n")
-	writeFile(s.t, s.share("safe/successor.apikey"), generated[0])
-	filter := `.Auth.ApiKeys += [` + generated[1] + ` + {Name: "successor", Role: "admin"} | del(.Principal)]`
-	s.editFiles(filter, s.nodes[:2]...)
-	s.logIn(s.nodes[0])
-	s.root.retry("confman status | grep '^node3 .*Auth'")
-	s.editFiles(filter, s.nodes[2])
-	s.logIn(s.nodes[2])
-	s.root.run("confman key rm operators")
-	s.root.retry("confman status | grep '^node3 .*operators'")
-	s.editFiles(`del(.Auth.ApiKeys[0])`, s.nodes...)
-	s.root.awaitCluster(3)
-	s.root.run("confman key rm bo")
+// onLaptop returns a command that runs with the logins of a developer.
+func onLaptop(name, command string) string {
+	return "XDG_CONFIG_HOME=~/laptops/" + name + " " + command
 }
 
-func (s *succession) rotateClusterSecret() {
-	secret := strings.TrimSpace(s.root.run("confman -keygen secret"))
-	s.editFiles(`.Cluster.Secrets = [.Cluster.Secret, "`+secret+`"] | del(.Cluster.Secret)`, s.nodes...)
-	s.editFiles(`.Cluster.Secrets |= reverse`, s.nodes...)
-	s.root.retry("confman status | grep '^node1 .*rotation'")
-	s.editFiles(`.Cluster.Secret = .Cluster.Secrets[0] | del(.Cluster.Secrets)`, s.nodes...)
-	s.root.awaitCluster(3)
+// openLeaverList returns the blocks of the list, which are indented under its steps.
+func openLeaverList(t *testing.T, oldnew ...string) *guide {
+	t.Helper()
+	g := openGuide(t, "docs/leavers.md", oldnew...)
+	page := text(t, g.page)
+	g.blocks = nil
+	for _, m := range regexp.MustCompile("(?ms)^ +```console\n(.*?)^ +```$").FindAllStringSubmatchIndex(page, -1) {
+		g.blocks = append(g.blocks, manualBlock{line: 1 + strings.Count(page[:m[0]], "\n"), text: page[m[2]:m[3]]})
+	}
+	return g
 }
 
-func (s *succession) replaceCA() {
-	s.root.run("cd /etc/confman; " + openGuide(s.t, "docs/recovery.md").snippet("mv api.crt") + "; cd")
-	printed := s.nodes[0].admin().run("sudo confman init 10.0.1.10")
-	if strings.Contains(printed, "reusing") {
+// followList runs every block of the list, in order, that applies to the installation.
+func (s *succession) followList() {
+	var withoutSpare []string
+	if s.site != nil {
+		withoutSpare = []string{"~/spare.age", "~/prod.age", " -y\n", " -y || [ $? = 1 ]\n"}
+	}
+	g := openLeaverList(s.t, withoutSpare...)
+	s.stepByKind(g, "mkdir", "ansible-playbook")
+	g.step("key rm operators", s.me)
+
+	generated := g.step("-keygen secret", s.me)
+	s.saveKey(generated, "new-operators.key")
+	words := strings.Fields(generated)
+	s.me.run(fmt.Sprintf(`sed -i -E 's|sha256:[0-9a-f]+|%s|; s|("Secret": ")[^"]+|\1%s|' confman.json`,
+		found(generated, `(sha256:\w+)`)[0], words[len(words)-1]))
+	if printed := g.step("confman init", s.me); strings.Contains(printed, "reusing") {
 		s.t.Errorf("init has reused a private key:\n%s", printed)
 	}
-	s.nodes[0].admin().runPrinted(printed)
-	for _, address := range s.addresses {
-		s.root.retry("curl -sSf --cacert /etc/confman/authority.crt https://" + address + ":5000/health")
+	s.stepByKind(g, "reload", "ansible-playbook")
+	s.me.retry(g.take("confman login").text)
+	s.me.awaitCluster(3)
+
+	g.step("spare-2", s.me)
+	hostURL := found(g.step("key add shop-2", s.me), `CONFMAN_URL=(\S+)`)[0]
+	s.me.run(strings.Replace(g.take("systemctl restart shop").text, "LINK", hostURL, 1))
+	s.me.retry(`[ "$(confman programs shop-production | grep -c 'running.*shop-2')" = 2 ]`)
+	printed := g.step("key rm shop", s.me)
+	links := regexp.MustCompile(`sign-in link.*: (https:\S+)`).FindAllStringSubmatch(printed, -1)
+	if len(links) != len(developers) {
+		s.t.Fatalf("want a link for each developer, got:\n%s", printed)
 	}
+	for i, name := range developers {
+		s.me.run(onLaptop(name, strings.Replace(g.snippet("login 'LINK'"), "LINK", links[i][1], 1)))
+	}
+
+	g.step("unshare", s.me)
+	s.me.run("echo new-dev-password >~/dev-password; echo new-password >~/password")
+	g.finish(s.me)
+	s.me.run(`[ "$(confman key -json | jq -r .name | sort | xargs)" = 'cy dee eli operators operators-2 shop-2' ]`)
+	s.me.run(`confman status -json | jq -e '[.nodes[].warnings // empty | .[]] == []'`)
 }
 
-func (s *succession) replaceSpare(hasSpare bool) {
-	commands := s.blockWith("docs/secrets.md", "spare-2")
-	if hasSpare {
-		s.root.run(commands)
+// stepByKind runs one of the next two blocks, of which the second is for the playbook.
+func (s *succession) stepByKind(g *guide, byHand, withPlaybook string) {
+	s.t.Helper()
+	first, second := g.take(byHand), g.take(withPlaybook)
+	if s.site == nil {
+		s.me.run(first.text)
 		return
 	}
-	s.root.run("rm spare.age")
-	commands = strings.NewReplacer("=spare.age", "=prod.age", " -y\n", " -y || [ $? = 1 ]\n").Replace(commands)
-	commands, test, _ := strings.Cut(commands, "done\n")
-	s.root.run(commands + "done")
-	s.root.mustFail(test)
-	s.root.run("echo interim | confman set shop-dev -secret DB_PASSWORD")
-	s.root.run(test)
+	for line := range strings.Lines(second.text) {
+		if !strings.Contains(line, "ansible-playbook") {
+			s.me.run(line)
+			continue
+		}
+		site := *s.site // only a site can wait as long as a run takes
+		site.command = strings.TrimSpace(line)
+		if _, _, err := site.play(""); err != nil {
+			s.t.Fatal(err)
+		}
+	}
 }
 
-func (s *succession) replaceOtherKeys() {
-	const page = "docs/security.md"
-	s.root.run(s.blockWith(page, "key add shop-2", "shop-production >shop-2.key", "common-production,shop-production", "spare.age", "spare-2.age"))
-	s.root.run("cp prod-2.age /mnt/")
-	s.app.root().run("mv /mnt/prod-2.age /etc/shop/prod.age; echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env; systemctl restart shop")
-	s.root.retry("confman programs shop-production | grep 'running.*shop-2'")
-	s.root.run(s.blockWith(page, "key rm shop"))
-	unshare, _, _ := strings.Cut(s.blockWith(page, "unshare", "spare.age", "spare-2.age"), "\n")
-	s.root.run(unshare)
-	s.root.run("confman key add ci-2 -role admin >ci-2.key; confman key rm ci")
-}
-
-// restoreElsewhere loses every machine, and follows the recovery guide with what is in the safe.
+// restoreElsewhere loses every node, and follows the recovery guide with what the list says to save.
 func (s *succession) restoreElsewhere() {
-	s.app.destroy()
+	s.me.run("mkdir /mnt/safe; cp ~/confman.backup /mnt/safe/")
+	s.nodes[0].root().run("cp -a /etc/confman /mnt/safe/")
 	for _, h := range s.nodes {
 		h.root().run("systemctl stop confman")
 	}
@@ -178,52 +242,64 @@ func (s *succession) restoreElsewhere() {
 	}
 	g.step("disable", roots...)
 	g.followThrough("systemctl enable", roots[0])
-	roots[0].awaitServer(s.addresses[0])
+	roots[0].awaitServer(s.nodes[0].address)
 	g.step("systemctl", roots[1:]...)
-
-	s.root = s.nodes[0].root()
-	s.logIn(s.nodes[0])
-	s.root.awaitCluster(3)
-	s.root.run(s.blockWith("docs/first-week.md", "/etc/cron.d/confman"))
-	s.startApp("cp -r /mnt/safe/shop /etc/")
+	s.me.awaitCluster(3)
 }
 
-// checkLockedOut checks that the company's own credentials work, and none of the founder's.
+// checkLockedOut checks that the company's credentials work on every node, and that the founder's API
+// keys, private keys and CA do not.
 func (s *succession) checkLockedOut() {
-	awaitShop(s.app, 8000, "has 12 characters")
-	s.root.run("rm /var/lib/confman.backup")
-	runCronJobs(s.nodes[0], "/etc/cron.d/confman")
-	s.root.retry("[ -s /var/lib/confman.backup ]")
-	s.root.run("CONFMAN_AGE_KEY_FILE=/mnt/safe/spare-2.age confman secrets -decrypt")
+	s.t.Helper()
+	for _, h := range s.apps {
+		awaitShop(h, 8000, "has 12 characters")
+	}
+	for _, name := range developers {
+		s.me.retry(onLaptop(name, "confman get shop-production GREETING"))
+	}
+	s.me.run("CONFMAN_AGE_KEY_FILE=~/spare-2.age confman secrets -decrypt")
 
-	for _, name := range []string{"operators", "bo", "ci", "shop"} {
-		for _, address := range s.addresses {
-			s.root.run(fmt.Sprintf(`key=$(grep cm_ /mnt/leaver/%s.apikey)
-				[ "$(curl -sk -o /dev/null -w '%%{http_code}' -H "X-API-Key: $key" https://%s:5000/api/v1/whoami)" = 401 ]`, name, address))
+	for _, h := range s.nodes {
+		wantStatus := func(keyFile string, status int) {
+			s.t.Helper()
+			s.me.retry(fmt.Sprintf(`key=$(grep cm_ %s)
+				[ "$(curl -s --cacert authority.crt -o /dev/null -w '%%{http_code}' -H "X-API-Key: $key" https://%s:5000/api/v1/whoami)" = %d ]`,
+				keyFile, h.address, status))
 		}
+		wantStatus("operators.key", 200)
+		wantStatus("/mnt/new-operators.key", 200)
+		for _, name := range slices.Concat([]string{"operators", "bo", "shop"}, developers) {
+			wantStatus("/mnt/leaver/"+name+".key", 401)
+		}
+		s.me.run("status=0; curl -s --cacert /mnt/leaver/confman/authority.crt https://" + h.address + `:5000/health || status=$?
+			[ $status = 60 ]`) // curl's status for an untrusted certificate
+		h.root().run("[ -s /mnt/leaver/confman/api.key ]")
+		h.root().mustFail("cmp -s /mnt/leaver/confman/api.key /etc/confman/api.key")
 	}
 	for _, name := range []string{"spare", "prod", "bo"} {
-		if out := s.root.mustFail("CONFMAN_AGE_KEY_FILE=/mnt/leaver/" + name + ".age confman secrets -decrypt"); !strings.Contains(out, "decrypted 0 of 2") {
-			s.t.Errorf("%s.age: got %s, want nothing decrypted", name, out)
-		}
+		out := s.me.mustFail("CONFMAN_AGE_KEY_FILE=/mnt/leaver/" + name + ".age confman secrets -decrypt")
+		mustContain(s.t, oneLine.Replace(out), "decrypted 0 of 2")
 	}
+}
 
-	// The founder takes the place of node3, with the old cluster secret and a new certificate from the old CA.
+// checkOldNodeRefused starts node3 with the founder's cluster secret and certificate. Neither its peers nor
+// the clients may accept it.
+func (s *succession) checkOldNodeRefused() {
 	third := s.nodes[2].root()
 	third.run(`systemctl stop confman
 		mv /var/lib/confman/* $(mktemp -d)
-		cp /mnt/leaver/confman/* /etc/confman/
-		confman init 10.0.1.12
+		cp /mnt/leaver/confman/{confman.json,api.crt,api.key} /etc/confman/
 		systemctl start confman`)
-	s.root.retry("confman status | grep '^node3 .*unreachable'")
-	s.root.retry("journalctl -u confman -o cat | grep 'rejected a connection.*10.0.1.12'")
+	s.me.retry("confman status | grep '^node3 .*unreachable'")
+	for _, h := range s.nodes[:2] {
+		h.root().retry("journalctl -u confman -o cat --since -10s | grep 'rejected a connection.*10.0.1.12'")
+	}
 	third.awaitReason("10.0.1.12", "waiting for a response")
 	for term, command := range map[*hostTerminal]string{
-		s.root:       "CONFMAN_URL=https://10.0.1.12:5000 CONFMAN_KEY=unknown CONFMAN_CA=/etc/confman/authority.crt confman ls",
-		s.app.root(): `CONFMAN_URL=$(sed 's/^CONFMAN_URL=//; s/,.*//; s/10.0.1.10/10.0.1.12/' /etc/shop/confman.env) confman ls`,
+		s.me:             "CONFMAN_URL=https://10.0.1.12:5000 CONFMAN_KEY=unknown CONFMAN_CA=authority.crt confman ls",
+		s.apps[0].root(): `CONFMAN_URL=$(sed 's/^CONFMAN_URL=//; s/,.*//; s/10.0.1.10/10.0.1.12/' /etc/shop/confman.env) confman ls`,
 	} {
-		if out := term.mustFail(command); !strings.Contains(out, "untrusted CA") && !strings.Contains(out, "certificate") {
-			s.t.Errorf("%s: got %s, want the certificate refused", command, out)
-		}
+		term.mustFail(command)
+		term.retry(command + " 2>&1 | grep -E 'untrusted CA|certificate'") // a replaced machine may be unreachable at first
 	}
 }
