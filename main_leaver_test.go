@@ -169,9 +169,9 @@ func (s *succession) followList() {
 	g := openLeaverList(s.t, withoutSpare...)
 	s.stepByKind(g, "mkdir", "ansible-playbook")
 	g.step("key rm operators", s.me)
+	s.me.run("cp operators.key /mnt/leaver/operators-2.key") // as if the leaver had rotated it
 
 	generated := g.step("-keygen secret", s.me)
-	s.saveKey(generated, "new-operators.key")
 	words := strings.Fields(generated)
 	s.me.run(fmt.Sprintf(`sed -i -E 's|sha256:[0-9a-f]+|%s|; s|("Secret": ")[^"]+|\1%s|' confman.json`,
 		found(generated, `(sha256:\w+)`)[0], words[len(words)-1]))
@@ -198,7 +198,7 @@ func (s *succession) followList() {
 	g.step("unshare", s.me)
 	s.me.run("echo new-dev-password >~/dev-password; echo new-password >~/password")
 	g.finish(s.me)
-	s.me.run(`[ "$(confman key -json | jq -r .name | sort | xargs)" = 'cy dee eli operators operators-2 shop-2' ]`)
+	s.me.run(`[ "$(confman key -json | jq -r .name | sort | xargs)" = 'cy dee eli operators shop-2' ]`)
 	s.me.run(`confman status -json | jq -e '[.nodes[].warnings // empty | .[]] == []'`)
 }
 
@@ -267,8 +267,7 @@ func (s *succession) checkLockedOut() {
 				keyFile, h.address, status))
 		}
 		wantStatus("operators.key", 200)
-		wantStatus("/mnt/new-operators.key", 200)
-		for _, name := range slices.Concat([]string{"operators", "bo", "shop"}, developers) {
+		for _, name := range slices.Concat([]string{"operators", "operators-2", "bo", "shop"}, developers) {
 			wantStatus("/mnt/leaver/"+name+".key", 401)
 		}
 		s.me.run("status=0; curl -s --cacert /mnt/leaver/confman/authority.crt https://" + h.address + `:5000/health || status=$?
