@@ -175,13 +175,20 @@ func (a *authenticator) loadKeysLocked() {
 	caughtUp := a.node.readIndex.staleness() >= 0
 	mayHoldDeletedKeys := a.store.incomplete && !caughtUp
 
-	keys := slices.Grow(slices.Clone(a.fileKeys), len(a.storedKeys))
+	keys := slices.Grow(slices.Clone(a.fileKeys), len(a.storedKeys)+1)
 	revoked := map[string]bool{}
-	stored := make(map[string]*storedKey, len(a.storedKeys))
+	stored := make([]*storedKey, 0, len(a.storedKeys)+1)
 	err := a.store.view(func(v *view) error {
 		index = v.appliedState().index
+		known := a.storedKeys
 		for name, record := range v.scan(bucketAPIKeys, nil, nil) {
-			k := a.storedKeys[string(name)]
+			for len(known) > 0 && known[0].name < string(name) {
+				known = known[1:]
+			}
+			var k *storedKey
+			if len(known) > 0 && known[0].name == string(name) {
+				k = known[0]
+			}
 			if k == nil || !bytes.Equal(k.record, record) {
 				k = a.decodeKey(name, record, k)
 			}
@@ -189,8 +196,7 @@ func (a *authenticator) loadKeysLocked() {
 				revoked[digest] = true
 			}
 			if !mayHoldDeletedKeys {
-				stored[k.name] = k
-				keys = append(keys, k.versions...)
+				stored, keys = append(stored, k), append(keys, k.versions...)
 			}
 		}
 		return nil
@@ -226,8 +232,8 @@ func (a *authenticator) decodeKey(name, record []byte, prev *storedKey) *storedK
 	return decoded
 }
 
-// setRing replaces the key ring, and reports whether any API key was changed or removed. The streams
-// and long polls of those are reauthorized.
+// setRing replaces the key ring, and reports whether any API key is gone. The streams and long polls of
+// those that were changed or removed are reauthorized.
 func (a *authenticator) setRing(next *keyRing) (hasLostKeys bool) {
 	old := a.ring.Load()
 	if slices.Equal(next.keys, old.keys) {
@@ -236,14 +242,23 @@ func (a *authenticator) setRing(next *keyRing) (hasLostKeys bool) {
 		return false
 	}
 	a.ring.Store(next)
-	kept := make(map[*ringKey]bool, len(next.keys))
-	for _, k := range next.keys {
-		kept[k] = true
+
+	// Most changes concern one API key, so skip what the two lists share at either end.
+	before, after := old.keys, next.keys
+	for len(before) > 0 && len(after) > 0 && before[0] == after[0] {
+		before, after = before[1:], after[1:]
 	}
-	for _, k := range old.keys {
+	for len(before) > 0 && len(after) > 0 && before[len(before)-1] == after[len(after)-1] {
+		before, after = before[:len(before)-1], after[:len(after)-1]
+	}
+	kept, remains := map[*ringKey]bool{}, map[string]bool{}
+	for _, k := range after {
+		kept[k], remains[k.usageID()] = true, true
+	}
+	for _, k := range before {
 		if !kept[k] {
 			k.cancel()
-			hasLostKeys = true
+			hasLostKeys = hasLostKeys || !remains[k.usageID()]
 		}
 	}
 	old.cancel()
