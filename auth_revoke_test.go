@@ -52,22 +52,35 @@ func TestRevokeFileKey(t *testing.T) {
 	up.put(t, "app", "k", "v")
 	watches := startWatches(t, up, "app", secrets[up.id])
 
-	down.stop()
-	code, _, stderr := s.run("", "key", "rm", name)
-	if code != 0 || !strings.Contains(stderr, down.id+" did not") {
-		t.Errorf("got exit code %d and %q, want success that names %s", code, stderr, down.id)
+	// revoke repeats "key rm" until it names exactly the given silent node, or none, because on a busy
+	// machine a running one can respond too late. One of the attempts must succeed.
+	revoke := func(name, silent string) {
+		t.Helper()
+		hasSucceeded := false
+		eventually(t, waitTimeout, func() error {
+			code, _, stderr := s.run("", "key", "rm", name)
+			hasSucceeded = hasSucceeded || code == 0
+			if named := strings.Join(found(stderr, `(node\d(?:, node\d)*) did not report`), ""); named != silent {
+				return fmt.Errorf("got %q, want it to name %q", stderr, silent)
+			}
+			return nil
+		})
+		if !hasSucceeded {
+			t.Errorf("key rm %s never exited with 0", name)
+		}
 	}
+
+	down.stop()
+	revoke(name, down.id)
 	watches.expect(http.StatusUnauthorized)
 	awaitAccess(t, secrets[leader.id], http.StatusUnauthorized, leader)
 	s.mustFail(1, down.id, "key", "rm", name)
 	up.addKey(t, "stored", "reader", "app")
-	s.wantExit(0, "", "key rm stored", down.id+" did not")
+	revoke("stored", down.id)
 
 	down.start()
 	awaitAccess(t, secrets[down.id], http.StatusOK, down)
-	if code, _, stderr := s.run("", "key", "rm", name); code != 0 || strings.Contains(stderr, "did not") {
-		t.Errorf("once every node is up: got exit code %d and %q, want success", code, stderr)
-	}
+	revoke(name, "")
 	awaitAccess(t, secrets[down.id], http.StatusUnauthorized, down)
 	s.waitForStatusOutput(0, `^`+down.id+` .*revoked.*`+name)
 

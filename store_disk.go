@@ -162,7 +162,7 @@ func (d *disk) watchSpace() {
 func (d *disk) refreshUsage() {
 	d.stateSize.Store(totalFileSize(filepath.Join(d.dir, stateFile)))
 	d.raftSize.Store(totalFileSize(filepath.Join(d.dir, raftLogFile)))
-	d.snapshotsSize.Store(totalFileSize(globIn(d.dir, "snapshots/*/*")...))
+	d.snapshotsSize.Store(totalFileSize(globIn(d.dir, snapshotsDir+"/*/*")...))
 	if free, err := freeBytes(d.dir); err == nil {
 		d.free.Store(free)
 	}
