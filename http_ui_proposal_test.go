@@ -89,7 +89,7 @@ func TestConsoleApproval(t *testing.T) {
 	if want := n.url + "/" + proposalPage(proposal.ID); link != want {
 		t.Errorf("got the link %s, want %s", link, want)
 	}
-	ana.waitFor(`!drafts.size && !query('.decision .primary')`)
+	ana.waitFor(`!$('drafts').firstChild && !query('.decision .primary')`)
 	ana.waitAwaiting("")
 	ana.checkView("own proposal")
 	checkValues(t, n, ns, map[string]string{"LEVEL": "warn"})
@@ -213,7 +213,7 @@ func TestConsoleProposingActions(t *testing.T) {
 	admin.review()
 	admin.click("Ask a second person")
 	admin.waitText("Propose", "#save")
-	admin.evalString(`window.isOld = true, Object.defineProperty(drafts, 'size', {value: 0}), location.reload(), ''`) // or the browser would ask first
+	admin.evalString(`window.isOld = true, Event.prototype.preventDefault = () => {}, location.reload(), ''`) // or the browser would ask first
 	admin.waitFor(`!window.isOld && !!$('review')`)
 	admin.review()
 	s.propose(admin, "LEVEL")

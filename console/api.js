@@ -72,7 +72,18 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
   }
   if (status === 401) emit('unauthorized', body.detail)
   if (ok || status === 304) return {status, headers: response.headers, body}
-  throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
+  const detail = ownDetails[body.code]?.(body) ?? body.detail ?? `${status} ${statusText}`
+  throw problem({...body.detail && body, detail, status, retryAfter})
+}
+
+// These problems advise a flag or a parameter, where the web UI has a control.
+const ownDetails = {
+  'plaintext-refused': ({key}) => `Plaintext cannot replace a secret, as in ${key ?? 'this change'}. ` +
+    'Turn on Secret, or delete the secret and save that first',
+  'wrong-recipients': ({key}) => `${key ?? 'A secret'} is not encrypted for the recipients of this namespace. ` +
+    'Enter its plaintext, and turn on Secret',
+  'several-documents': ({detail}) =>
+    detail.replace(/.*/, 'The file has several documents. Enter the number of one under Document:'), // a list follows
 }
 
 const polled = new Map() // the last response by URL, oldest first

@@ -1,4 +1,4 @@
-import {on, href, viewHref} from './state.js'
+import {on, emit, href, viewHref} from './state.js'
 import {isProduction, isSpelledIn} from './services.js'
 import {count, number} from './format.js'
 import {$, h, fill, query, renderList} from './dom.js'
@@ -227,21 +227,44 @@ export function firstFew(items, render) {
 }
 
 /**
+ * Makes a form ignore the rest of the gesture that opened it: a click that began elsewhere, the second
+ * of a double click, and a key that is held down. A click by the keyboard has no count.
+ */
+function ignoreEarlierGesture(form) {
+  let isPressed = false, beganHere = false
+  const ignore = event => {
+    event.preventDefault()
+    event.stopPropagation()
+  }
+  form.addEventListener('pointerdown', () => { isPressed = true }, {capture: true})
+  form.addEventListener('click', event => {
+    if (event.detail === 1) beganHere = isPressed
+    const isSecond = event.detail > 1 && event.target.closest('.dialog-actions')
+    if (event.detail > 0 && !beganHere || isSecond) ignore(event)
+  }, {capture: true})
+  form.addEventListener('keydown', event => event.repeat && event.key === 'Enter' && ignore(event))
+}
+
+/**
  * Opens the modal dialog, or replaces its content. ns is the namespace that it changes. onSubmit
  * runs when the user presses Enter or the submit button.
  * @param {{title: any, ns?: string, body: any, actions: any, onSubmit?: Function, isWide?: boolean}} dialog
  */
 export function openDialog({title, ns = '', body, actions, onSubmit = closeDialog, isWide}) {
   const dialog = $('dialog')
-  const form = h('form', {onsubmit: event => { event.preventDefault(); onSubmit() }},
+  const form = h('form', {onsubmit: event => { event.preventDefault(); onSubmit() }, oninput: () => emit('dialog')},
     h('div.dialog-header', h('h2', {id: 'dialog-title'}, title), productionBadge(ns)),
     h('div.dialog-body', body), h('p.error', {id: 'dialog-status', role: 'alert'}), h('div.dialog-actions', actions))
+  ignoreEarlierGesture(form)
+  dialog.oncancel = () => emit('dialog')
   dialog.classList.toggle('wide', !!isWide)
   dialog.classList.toggle('production', isProduction(ns))
   dialog.replaceChildren(form)
   if (!dialog.open) dialog.showModal()
   const first = query('[data-autofocus]', form) ?? query('[type=submit]:enabled, .dialog-actions > :last-child', form)
-  first.focus()
+  first.focus({preventScroll: true})
+  dialog.scrollTop = query('.dialog-body', form).scrollTop = 0 // showModal may have scrolled past a warning
+  emit('dialog')
   return form
 }
 
@@ -249,11 +272,12 @@ export function closeDialog() {
   const wasOpen = $('dialog').open
   $('dialog').close()
   $('dialog').replaceChildren()
+  if (wasOpen) emit('dialog')
   const isFocusLost = wasOpen && document.activeElement === document.body // the control that opened it is gone
   if (isFocusLost) $($('panel').hidden ? 'main' : 'panel').focus({preventScroll: true})
 }
 
-export const cancelButton = (label = 'Cancel') => button(label, closeDialog)
+export const cancelButton = (label = 'Cancel', onCancel) => button(label, () => { closeDialog(); onCancel?.() })
 export const submitButton = (label, props) => button(label, null, {kind: 'primary', type: 'submit', ...props})
 
 const dismissButton = (label, dismiss) => button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': label})

@@ -33,7 +33,8 @@
 // Writing:
 //   editor.js        the form that edits a value
 //   actions.js       create, rename, copy, delete, undo, restore and redact
-//   drafts.js        unsaved edits and conflicts
+//   drafts.js        saving change sets, and their conflicts
+//   preview.js       getting the rows of a review from a dry run
 //   review.js        reviewing and sending a write
 //   impact.js        the part of a review about running applications
 //   progress.js      following the rollout of a saved change
@@ -55,7 +56,8 @@
 //   time.js          parsing times and durations
 //   password.js      detecting values that look like passwords
 //   patterns.js      the patterns of password detection, shared with the CLI
-//   state.js         shared state, permissions and drafts
+//   changeset.js     unsaved changes
+//   state.js         shared state and permissions
 //   format.js        formatting numbers, times and text
 //   services.js      conventions for services, environments and secrets
 //   dom.js           DOM helpers
@@ -73,7 +75,8 @@ import {views, navigate} from './router.js'
 import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
 import {send} from './api.js'
 import {toast, showError} from './components.js'
-import {state, on, emit, tabStorage, deviceStorage, drafts} from './state.js'
+import {claimTab} from './changeset.js'
+import {state, on, emit, tabStorage, deviceStorage} from './state.js'
 import {$, fill, lazy} from './dom.js'
 import {isSupported} from './browser.js'
 
@@ -130,6 +133,7 @@ async function start() {
   }
   tabStorage.apiKey = state.apiKey
   if (deviceStorage.stays === 'yes') deviceStorage.apiKey = state.apiKey
+  if (!claimTab(state.me.actor)) return location.reload()
   hideSignIn()
   emit('status')
   await navigate({force: true})
@@ -173,7 +177,6 @@ addEventListener('unhandledrejection', event => {
 addEventListener('hashchange', () => location.hash.startsWith('#key=') ? start() : isSignedIn() && navigate())
 addEventListener('keydown', ignoreComposition, {capture: true})
 addEventListener('keydown', onKeyDown)
-addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault() })
 
 addEventListener('visibilitychange', () => { // all tabs share six connections to a node
   if (document.hidden || !isSignedIn()) return disconnect()

@@ -1,48 +1,45 @@
-// Unsaved edits: the bar that lists them, saving them as one revision, and resolving conflicts.
+// Saving change sets: the bar that lists them, their review, and resolving their conflicts.
 
-import {review, serverWarning} from './review.js'
+import {reviewBatch, lastChanges, describeChange} from './preview.js'
 import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {typeError, validateKey} from './rules.js'
-import {isConfigEvent, renameCounterpart} from './store.js'
-import {quiet, batchRequest, previewWrite, get, getEntry, getEntries, ifMissing, problem} from './api.js'
+import {renameCounterpart} from './store.js'
+import {batchRequest, getEntry, getEntries, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
-import {on, tabStorage, canEdit, canWrite, getDraft, setDraft, setDrafts, listDrafts, watchUser, href} from './state.js'
-import {isSealed} from './services.js'
-import {ago, count, mono} from './format.js'
-import {$, h, patch, sleep} from './dom.js'
+import {ChangeSet, changesIn, pendingSets, pendingChange, isSame} from './changeset.js'
+import {on, canEdit, canWrite, watchUser, href} from './state.js'
+import {isSealed, recipientsKey} from './services.js'
+import {count, listKeys, mono} from './format.js'
+import {$, h, patch} from './dom.js'
 
 on('drafts route', drawBar)
 drawBar()
 
 function drawBar() {
-  const byNamespace = Map.groupBy(listDrafts().filter(({ns}) => canEdit(ns)), ({ns}) => ns)
-  patch($('drafts'), [...byNamespace].map(([ns, edits]) => h('div.action-bar', {'data-ns': ns},
-    h('span', h('b', count(edits.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, edits[0].key)}, ns),
+  const sets = pendingSets().filter(({ns}) => canEdit(ns))
+  patch($('drafts'), sets.map(({ns, pending}) => h('div.action-bar', {'data-ns': ns},
+    h('span', h('b', count(pending.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, pending[0][0])}, ns),
       ' ', productionBadge(ns)),
-    button('Discard…', () => confirmDiscard(ns), {'aria-label': 'Discard changes in ' + ns}),
+    button('Discard…', () => confirmDiscard(changesIn(ns)), {'aria-label': 'Discard changes in ' + ns}),
     button('Review', () => reviewDrafts(ns).catch(error => showRejection(ns, error)),
       {kind: 'primary', 'aria-label': 'Review changes in ' + ns}))))
 }
 
-function confirmDiscard(ns) {
-  const edits = listDrafts(ns)
-  openDialog({
-    title: [`Discard ${count(edits.length, 'unsaved change')} in `, mono(ns)],
-    body: h('p', mono(edits.map(({key}) => key).join(', '))),
-    actions: [cancelButton(), submitButton('Discard', {kind: 'primary danger'})],
-    onSubmit() {
-      closeDialog()
-      forgetChoice(ns)
-      setDrafts(ns, edits.map(({key}) => [key, null]))
-    },
-  })
-}
+const confirmDiscard = (/** @type {ChangeSet} */ set) => openDialog({
+  title: [`Discard ${count(set.pending.length, 'unsaved change')} in `, mono(set.ns)],
+  body: h('p', mono(set.pending.map(([key]) => key).join(', '))),
+  actions: [cancelButton(), submitButton('Discard', {kind: 'primary danger'})],
+  onSubmit() {
+    closeDialog()
+    set.drop([...set.changes.keys()])
+  },
+})
 
 const keptHint = () =>
   h('p.hint', 'Your input is kept in this tab. Without Secret, anyone with read access can see the value.')
 
-/** Explains why the server would not accept the drafts of a namespace. */
+/** Explains why the server would not accept a change set. */
 export function explainRejection(ns, error) {
   if (error.status === undefined) throw error
   return lacksRecipients(error) ? [noRecipientsHelp(ns), keptHint()]
@@ -55,138 +52,174 @@ export const showRejection = (ns, error) =>
     body: explainRejection(ns, error), actions: submitButton('Close'),
   })
 
-/** Flips a boolean setting as a draft. Flipping it back removes the draft. */
+/** Flips a boolean setting, without saving it. */
 export function flip(ns, entry) {
-  const value = (getDraft(ns, entry.key) ?? entry).value === 'true' ? 'false' : 'true'
-  setDraft(ns, entry.key, value !== entry.value && {value, type: entry.type, base: entry})
+  const change = pendingChange(ns, entry.key) ?? {base: entry, to: entry}
+  const value = change.to.value === 'true' ? 'false' : 'true'
+  changesIn(ns).put([[entry.key, {...change, to: {value, type: change.to.type}}]])
 }
 
 /**
- * If the setting that a draft is based on has been renamed, this moves the draft along. It returns
- * the event that created the new name, or null.
+ * If someone has renamed a setting that a set edits, this moves the edit along. It returns the event
+ * that created the new name, or null.
+ * @param {ChangeSet} set
  */
-export async function followRename(ns, key) {
-  const response = await get('/audit/' + ns, {key, limit: 5}, quiet).catch(ifMissing(null))
-  const last = response?.body.items.find(isConfigEvent)
+export async function followRename(set, key) {
+  const [last] = await lastChanges(set.ns, [key])
   const created = last?.newValue === null && await renameCounterpart(last)
-  const draft = getDraft(ns, key)
-  if (!created || !draft?.base || getDraft(ns, created.key)) return null
-  const isCurrent = draft.base.value === created.newValue // otherwise there was an edit too, which is a conflict
-  setDraft(ns, created.key, {
-    ...draft, base: {...draft.base, key: created.key, ...isCurrent && {revision: created.revision}},
-  })
-  setDraft(ns, key, null)
+  const {base, to, pair} = set.changes.get(key) ?? {}
+  if (!created || !base || !to || pair || set.changes.has(created.key)) return null
+  const isCurrent = base.value === created.newValue // otherwise there was an edit too, which is a conflict
+  const moved = {...base, key: created.key, ...isCurrent && {revision: created.revision}}
+  set.put([[created.key, {base: moved, to}], [key, null]])
   return created
 }
 
-const inputs = new Map() // each namespace's comment and duration, which survive closing the review
-on('drafts', () => { for (const ns of inputs.keys()) if (!listDrafts(ns).length) inputs.delete(ns) })
-
-// An admin's choice to propose must not get lost while the drafts survive, or they would be saved. It
-// therefore lasts until they are sent or discarded.
-const choiceKey = ns => 'proposes ' + ns
-const forgetChoice = ns => delete tabStorage[choiceKey(ns)]
-
-/** Suggests a comment for the review of a namespace's drafts, unless the user has entered one. */
-export const suggestComment = (ns, comment) => inputs.get(ns)?.comment || inputs.set(ns, {...inputs.get(ns), comment})
+export const reviewDrafts = ns => reviewChanges([changesIn(ns)])
 
 /**
- * Reviews the drafts of a namespace, after resolving any conflicts. It throws if a value is
- * invalid. Pass consistent after a write conflict, which this node may not have seen yet.
- * @type {(ns: string, options?: {consistent?: boolean, notes?: any[]}) => Promise<any>}
+ * Reviews a deletion or a rename together with the unsaved changes of its namespace. Cancel drops only
+ * the former.
+ * @type {(addition: ChangeSet, plan: Partial<import('./review.js').Plan>) => Promise<any>}
  */
-export async function reviewDrafts(ns, {consistent, notes = []} = {}) {
-  const hasMovedOn = watchUser(), edits = listDrafts(ns)
-  if (!edits.length) return closeDialog()
-  for (const edit of edits) { // a key from a URL may contain "..", which would address another namespace
-    const error = validateKey(edit.key).error || typeError(edit)
-    if (error) throw problem({detail: `${edit.key}: ${error}`})
+export function reviewWithDrafts(addition, plan) {
+  const own = changesIn(addition.ns)
+  const onKeep = () => {
+    closeDialog()
+    own.merge(addition)
   }
+  return reviewChanges([own, addition], {...plan, onKeep})
+}
 
-  const current = await currentEntries(ns, edits.map(({key}) => key), consistent)
-  if (hasMovedOn()) return
-  for (const [i, edit] of edits.entries()) {
-    if (current[i]?.revision === edit.base?.revision) continue
-    const renamed = !current[i] && await followRename(ns, edit.key)
-    if (!renamed) return showConflict(edit, current[i])
-    const note = callout('info', h('b', renamed.actor), ' renamed ', mono(edit.key), ' to ', mono(renamed.key),
-      '. Your edit applies to the new name.')
-    return reviewDrafts(ns, {consistent, notes: [...notes, note]})
+/** Returns the pending changes of some sets. A later set replaces the changes of an earlier one. */
+function combine(/** @type {ChangeSet[]} */ sets) {
+  const all = new ChangeSet(sets[0].ns)
+  for (const {changes} of sets) all.put(changes)
+  return new Map(all.pending)
+}
+
+/**
+ * Reviews sets of one namespace as one batch, after resolving any conflicts. It throws if a value is
+ * invalid.
+ * @type {(sets: ChangeSet[], plan?: Partial<import('./review.js').Plan>) => Promise<any>}
+ */
+export async function reviewChanges(sets, plan = {}) {
+  const {ns} = sets[0], changes = combine(sets), reviewed = sets.map(set => [...set.changes]), all = [...changes]
+  for (const [key, {to}] of changes) {
+    const error = validateKey(key).error || to && typeError(to)
+    if (error) throw problem({detail: `${key}: ${error}`})
   }
-
-  const input = Object.assign(inputs.get(ns) ?? {}, {isProposal: tabStorage[choiceKey(ns)] === 'true'})
-  inputs.set(ns, input)
-  const request = batchRequest(ns, edits.map(({key, value, type, isSecret, base}) =>
-    [key, {value, type, ...isSecret && {seal: true}, ifRevision: base?.revision ?? 0}]))
-  const warnings = await dryRun(ns, request)
-  if (hasMovedOn()) return
-  review({
-    title: [`Review ${count(edits.length, 'change')} to `, mono(ns)], ns, request, input,
-    rows: edits.map(edit =>
-      ({key: edit.key, from: edit.base, to: edit.isSecret ? secretSummary(edit.value, edit.type) : edit})),
-    notes: [
-      notes,
-      warnings.map(serverWarning),
-      edits.length > 1 && h('p.muted', `${count(edits.length, 'setting')} will change in one revision.`),
-    ],
-    onConflict: () => reviewDrafts(ns, {consistent: true}),
-    onChoice() { tabStorage[choiceKey(ns)] = String(input.isProposal) },
-    onCommit() {
-      inputs.delete(ns)
-      forgetChoice(ns)
-      setDrafts(ns, edits.filter(({key, value}) => getDraft(ns, key)?.value === value).map(({key}) => [key, null]))
+  const deletions = all.filter(([, {to, pair}]) => !to && !pair).length
+  const toBatch = ({value, type, isSecret = false}) => ({value, type, ...isSecret && {seal: true}})
+  return reviewBatch(ns, {
+    ...plan,
+    title: [`Review ${count(changes.size, 'change')} to `, mono(ns)],
+    input: sets.find(({pending}) => pending.length > 0),
+    request: batchRequest(ns,
+      all.map(([key, {base, to}]) => [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0}])),
+    verb: deletions === changes.size ? 'Delete' : 'Save',
+    isDestructive: deletions > 0,
+    temporaryKeys: all.filter(([, {to}]) => to?.temporaryIn).map(([key]) => key),
+    mapRow(row) {
+      // Along with secrets, the server stores the recipients that follow from the sharing rules.
+      if (row.key === recipientsKey && !changes.has(row.key)) return null
+      const to = changes.get(row.key)?.to
+      return to?.isSecret ? {...row, to: secretSummary(to.value, to.type)} : row
+    },
+    onStale: error => resolveConflicts(sets, plan, error),
+    onCommit() { // the user may have typed on while the request was in flight
+      for (const [i, set] of sets.entries()) {
+        set.drop(reviewed[i].filter(([key, change]) => set.changes.get(key) === change).map(([key]) => key))
+      }
+      plan.onCommit?.()
     },
   })
 }
 
-/**
- * Returns the entry of each key, or null. For many keys, it is faster to read the whole namespace.
- */
-async function currentEntries(ns, keys, consistent) {
-  if (keys.length <= 50) return Promise.all(keys.map(key => getEntry(ns, key, {consistent, quiet: true})))
-  const entries = new Map((await getEntries(ns, {consistent})).map(entry => [entry.key, entry]))
-  return keys.map(key => entries.get(key) ?? null)
+/** Returns the entries of some keys, by key. For many keys, it is faster to read the whole namespace. */
+async function currentEntries(ns, keys) {
+  const entries = keys.length > 50 ? await getEntries(ns, {consistent: true})
+    : await Promise.all(keys.map(key => getEntry(ns, key, {consistent: true, quiet: true})))
+  return new Map(entries.filter(Boolean).map(entry => [entry.key, entry]))
 }
 
 /**
- * Returns the notes of a dry run. It throws if the node rejects the values, for example because of
- * a rule. After a conflict, or if the node does not respond in time, the save reports any error
- * instead.
+ * Settles the changes whose setting has changed without consequence, and asks the user about the
+ * first of the others. Each way out is a new review.
+ * @param {ChangeSet[]} sets
  */
-async function dryRun(ns, request) {
-  const response = previewWrite(ns, request, quiet).catch(error => {
-    if ([400, 403, 404, 409, 413, 422].includes(error.status)) throw error
-  })
-  return (await Promise.race([response, sleep(3000)]))?.body.notes ?? []
-}
+async function resolveConflicts(sets, plan, error) {
+  const {ns} = sets[0], changes = combine(sets), holderOf = key => sets.findLast(set => set.changes.has(key))
+  let hasMovedOn = watchUser()
+  const current = await currentEntries(ns, [...changes.keys()]), theirs = key => current.get(key) ?? null
+  if (hasMovedOn()) return
+  const stale = [...changes].filter(([key, {base}]) => theirs(key)?.revision !== base?.revision)
+  if (!stale.length) throw error
 
-/** Shows both sides of an edit conflict, and offers a merge if they do not overlap. */
-function showConflict(edit, theirs) {
-  const {ns, key, base, value} = edit
-  const isSecret = edit.isSecret || isSealed(theirs?.value) // never replace a secret with plaintext
-  const merged = base && theirs && !isSecret && theirs.value !== base.value ? merge(base.value, value, theirs.value)
-    : null
-  const resolve = draft => {
-    setDraft(ns, key, draft)
-    return reviewDrafts(ns).catch(error => showRejection(ns, error))
+  // Deleting a setting is not equal to renaming it.
+  const isDone = key => !changes.has(key) || isSame(theirs(key), changes.get(key).to)
+  const isEqual = (key, change) => isDone(key) && (!!change.to || isDone(change.pair))
+  const settled = new Map(stale.filter(([key, change]) => isEqual(key, change) || isSame(theirs(key), change.base)))
+  const equal = [...settled.keys()].filter(isDone)
+  for (const [set, own] of Map.groupBy(settled, ([key]) => holderOf(key))) {
+    set.put(own.map(([key, change]) => [key, {...change, base: theirs(key)}]))
   }
-  const keep = (value, type = edit.type) => resolve({value, type, base: theirs, isSecret})
+  const done = equal.length > 0 &&
+    callout('info', 'Someone has already made your change to ', mono(listKeys(equal)), '.')
+  const again = note => reviewChanges(sets, {...plan, notes: [plan.notes, done, note]})
+
+  const [key] = stale.find(([key]) => !settled.has(key)) ?? []
+  if (!key) return again()
+  hasMovedOn = watchUser()
+  const trimmed = {key, newValue: theirs(key), actor: theirs(key)?.updatedBy ?? 'Someone'}
+  const [event = trimmed] = await lastChanges(ns, [key])
+  if (hasMovedOn()) return
+  const renamed = !theirs(key) && await followRename(holderOf(key), key)
+  if (renamed) {
+    return again(callout('info', h('b', renamed.actor), ' renamed ', mono(key), ' to ', mono(renamed.key),
+      '. Your edit applies to the new name.'))
+  }
+  if (hasMovedOn()) return
+  const onResolved = () => again().catch(error => showRejection(ns, error))
+  showConflict(holderOf(key), key, theirs(key), {event, onResolved, onCancel: plan.onCancel})
+}
+
+/**
+ * Shows both sides of a conflict, and offers a merge if they do not overlap. event is the other change.
+ * @param {ChangeSet} set
+ */
+function showConflict(set, key, theirs, {event, onResolved, onCancel}) {
+  const {ns} = set, change = set.changes.get(key), {base, to, pair} = change, other = set.changes.get(pair)
+  // Never replace a secret with plaintext.
+  const isSecret = to?.isSecret || !!to && isSealed(theirs?.value) && !isSealed(to.value)
+  const merged = base && to && theirs && !isSecret ? merge(base.value, to.value, theirs.value) : null
+  const resolve = changes => {
+    set.put(changes)
+    return onResolved()
+  }
+  const keep = to => resolve([[key, {...change, base: theirs, to}]])
+  const overwrite = () => {
+    if (!to && theirs && other && isSame(other.to, base)) { // a plain rename moves their value
+      set.put([[pair, {...other, to: {value: theirs.value, type: theirs.type}}]])
+    }
+    return keep(to && {...to, isSecret})
+  }
   const side = (title, entry) => h('section', h('h3', title), maskedDiff(key, base, entry, title))
   openDialog({
     title: ['Conflict in ', mono(`${ns}/${key}`)], ns, isWide: true,
-    onSubmit: () => merged !== null && keep(merged, edit.type === base.type ? theirs.type : edit.type),
+    onSubmit: () => merged !== null && keep({value: merged, type: to.type === base.type ? theirs.type : to.type}),
     body: [
-      h('p', theirs ? [h('b', theirs.updatedBy), ' changed this setting ', ago(theirs.updatedAt)]
-        : 'This setting was deleted',
-        ' while you were editing. Nothing was saved.'),
+      callout('warning', describeChange(event), ', while you were editing. Nothing was saved.'),
       side('Their change', theirs),
-      side('Your change', isSecret ? secretSummary(value, edit.type) : edit),
+      pair && !to ? h('section', h('h3', 'Your change'), h('p', 'Renamed to ', mono(pair)))
+        : side('Your change', isSecret ? secretSummary(to.value, to.type) : to),
       merged !== null && callout('success', 'The changes affect different lines and can be merged.'),
+      h('p.hint', 'You review the result before anything is saved.'),
     ],
     actions: [
-      button('Discard mine', () => resolve(null), {kind: 'danger'}),
-      button('Overwrite with mine', () => keep(value)),
-      merged === null ? cancelButton() : submitButton('Merge both'),
+      button('Discard mine', () => resolve([[key, null]]), {kind: 'danger'}),
+      button('Overwrite with mine', overwrite),
+      cancelButton('Cancel', onCancel), merged !== null && submitButton('Merge both'),
     ],
   })
 }

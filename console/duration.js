@@ -7,12 +7,13 @@ const maxSeconds = 30 * 86400
 
 /**
  * Creates the picker that makes a change temporary. In the result, revert is the API parameter,
- * such as 90m, or '' for a permanent change. Call update when isProposal changes.
+ * such as 90m, or '' for a permanent change, which isRequired rules out. Call update when isProposal
+ * changes.
  */
-export function durationPicker(initial = '', onChange, isProposal) {
+export function durationPicker(initial = '', onChange, isProposal, isRequired) {
   let enteredAt
   const input = h('input', {value: initial, 'aria-label': 'Custom duration', oninput})
-  const presets = ['', '15 min', '1 h']
+  const presets = [...isRequired ? [] : [''], '15 min', '1 h']
     .map(text => button(text || 'Permanent', () => { input.value = text; oninput() }))
   const note = h('p.hint', {role: 'status'})
   const seconds = () => picker.text && secondsUntil(picker.text, enteredAt)
@@ -23,6 +24,7 @@ export function durationPicker(initial = '', onChange, isProposal) {
     input, update,
     get text() { return input.value.trim() },
     get error() {
+      if (isRequired && !this.text) return 'Choose a duration'
       if (Number.isNaN(seconds())) return 'Enter a duration such as 30 min, 2 h, until 18:00 or until monday 8:00'
       if (isProposal() && seconds() && !isDuration(this.text)) return 'Enter a duration. It counts from the approval'
       return seconds() > maxSeconds ? 'The maximum is 30 days' : ''

@@ -1,15 +1,16 @@
-// The form that edits one value. Its input is stored as a draft with every keystroke.
+// The form that edits one value. Its input is stored in the tab's change set with every keystroke.
 
 import {reviewDrafts, explainRejection} from './drafts.js'
 import {describeSecret} from './secrets.js'
 import {typeError, rangeError} from './rules.js'
 import {largeTextArea} from './textarea.js'
 import {formatJSON, restoreLineEndings} from './diff.js'
-import {button, linkButton, secretTools, toggle} from './components.js'
+import {button, linkButton, callout, secretTools, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
-import {on, getDraft, setDraft, listDrafts, href} from './state.js'
+import {changesIn, pendingChange, isUnchanged} from './changeset.js'
+import {on, href} from './state.js'
 import {isSealed, typeOf, recipientsKey} from './services.js'
-import {byteSize, isBooleanText, markInvisible, typeName} from './format.js'
+import {byteSize, isBooleanText, markInvisible, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /** @typedef {{element: any, input: HTMLElement, value: string}} Control */
@@ -69,23 +70,27 @@ export const describeRules = rules => rules.map(({text, source}) =>
  * setting starts with newType.
  */
 export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref, signal}) {
-  const draft = getDraft(ns, key), base = draft ? draft.base : entry, wasSecret = isSealed(base?.value)
-  const initial = draft ?? {
-    value: wasSecret || prefersSecret ? '' : base?.value ?? '', type: base ? typeOf(base) : newType,
+  const set = changesIn(ns), change = set.changes.get(key), {base = entry, pair} = change ?? {}
+  const original = set.changes.get(pair)?.base ?? base // under its old key, if it is being renamed
+  const wasSecret = isSealed(original?.value), typed = wasSecret && !change?.to.isSecret ? null : change?.to
+  const initial = typed ?? {
+    value: wasSecret || prefersSecret ? '' : original?.value ?? '', type: original ? typeOf(original) : newType,
+    isSecret: wasSecret || prefersSecret,
   }
   let control, isFitted, debounce
-  let isSecretChosen = wasSecret || !!draft || prefersSecret // until then, Secret follows the input
+  // Until the user has chosen, Secret follows the input.
+  let isSecretChosen = initial.isSecret || initial.value !== (original?.value ?? '')
 
   const types = new Set(['string', 'number', 'bool', 'json', initial.type])
   const type = h('select', {'aria-label': 'Type', onchange: () => { drawControl(); update() }},
     [...types].map(name => h('option', {value: name}, typeName(name))))
   type.value = initial.type
   const secret = h('input', {
-    type: 'checkbox', checked: wasSecret || (draft ? !!draft.isSecret : prefersSecret),
+    type: 'checkbox', checked: !!initial.isSecret,
     disabled: wasSecret || key === recipientsKey,
     onchange() {
       isSecretChosen = true
-      if (!secret.checked && !control.value) control.value = base?.value ?? ''
+      if (!secret.checked && !control.value) control.value = original?.value ?? ''
       drawControl()
       update()
     },
@@ -103,7 +108,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   const reviewButton = button('Review', submit, {kind: 'primary', id: 'review'})
   const keep = linkButton('Keep and close', closeHref,
     {title: 'Edit other settings, then save them all as one revision'})
-  const discard = button('Discard', () => setDraft(ns, key, null), {kind: 'quiet'})
+  const discard = button('Discard', () => set.drop([key]), {kind: 'quiet'})
 
   function drawControl(wantsText) {
     const value = control?.value ?? initial.value
@@ -123,25 +128,37 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
 
   function onTyping() {
     clearTimeout(debounce)
-    if (!control.input.matches('.large')) return update()
+    if (!control.input.matches('.large') || !self.change) return update() // the first keystroke fixes the base
     debounce = setTimeout(update, 300)
     reviewButton.disabled = false // submit validates
   }
 
-  const isUnchanged = () => secret.checked ? !control.value : control.value === base?.value && type.value === base.type
+  /** Returns the input as a change. @returns {import('./changeset.js').Change} */
+  function toChange() {
+    const to = {value: control.value, type: type.value, isSecret: secret.checked}
+    const keepsOriginal = pair && original && to.isSecret && !to.value
+    if (keepsOriginal) return {base, pair, to: {value: original.value, type: original.type}}
+    return {base, pair, to: to.value === change?.to.value ? {...change.to, ...to} : to}
+  }
+
+  const findError = ({value, type, isSecret = false}) =>
+    typeError({value, type, isSecret}) || !isSecret && rangeError(value, rules)
+
+  /** Reports whether the editor is untouched, and its empty value cannot be saved. */
+  const isIdle = () => !self.change && !control.value && !!findError(toChange().to)
 
   /** Updates the messages and buttons, and reports whether the input is valid. */
   function validate() {
-    const {value} = control, isSecret = secret.checked, isBlank = !base && !value
-    const others = listDrafts(ns).filter(other => other.key !== key).length
-    const isSkipped = isUnchanged() || isBlank && others > 0
-    const error = isSkipped ? ''
-      : typeError({value, type: type.value, isSecret}) || !isSecret && rangeError(value, rules)
+    const {value} = control, isSecret = secret.checked, current = toChange()
+    const others = set.pending.filter(([other]) => other !== key).length
+    const isSkipped = isUnchanged(current) || isIdle()
+    const error = isSkipped || isSealed(current.to.value) ? '' : findError(current.to)
     const invisible = value.includes('\n') || value.length > 1000 ? []
       : markInvisible(value).filter(part => part.dataset)
-    const hint = isSecret ? value && describeSecret(value) : value.length > 1000 ? byteSize(value)
+    const hint = isSecret ? value ? describeSecret(value) : !original && others > 0 && 'An empty secret is not saved'
+      : value.length > 1000 ? byteSize(value)
       : invisible.length > 0 && `Contains invisible characters: ${invisible.map(part => part.dataset.label).join(', ')}`
-    fill(note, !isBlank && error || hint)
+    fill(note, error || hint)
     note.classList.toggle('error', !!error)
     control.input.toggleAttribute('data-secret', isSecret)
     tools.hidden = !isSecret
@@ -152,38 +169,35 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     const pending = others + (isSkipped ? 0 : 1)
     reviewButton.disabled = !!error || !pending
     reviewButton.textContent = pending > 1 ? `Review ${pending} changes` : 'Review'
-    keep.hidden = discard.hidden = !getDraft(ns, key)
+    keep.hidden = !pendingChange(ns, key)
+    discard.hidden = !self.change
     return !reviewButton.disabled
   }
 
-  const toDraft = () => ({value: control.value, type: type.value, base, isSecret: secret.checked})
-
   function update() {
-    const isNewText = key !== recipientsKey && !isFitted && control.value !== base?.value
+    const isNewText = key !== recipientsKey && !isFitted && control.value !== original?.value
     if (!isSecretChosen) secret.checked = isNewText && looksLikePassword(key, control.value)
-    const isEmpty = isUnchanged() || !base && !control.value
-    self.draft = isEmpty ? undefined : toDraft()
-    setDraft(ns, key, self.draft)
+    self.change = toChange()
+    set.put([[key, self.change]])
     fill(rejection)
     validate()
   }
 
   async function submit() {
     clearTimeout(debounce)
-    update()
-    if (!validate()) return
-    if (!base && !getDraft(ns, key) && !isUnchanged() && !listDrafts(ns).length) { // a new, empty value
-      self.draft = toDraft()
-      setDraft(ns, key, self.draft)
-    }
-    await reviewDrafts(ns).catch(error => fill(rejection, explainRejection(ns, error)))
+    self.include()
+    if (validate()) await reviewDrafts(ns).catch(error => fill(rejection, explainRejection(ns, error)))
   }
 
   const self = {
-    draft, // the one that this editor last stored; if it differs from the current one, the editor is outdated
+    change, // the one that this editor last stored; if it differs from the current one, the editor is outdated
     base,
+    get isEmptySecret() { return secret.checked && !control.value },
     get isSecret() { return secret.checked },
+    /** Stores the input even if the user has typed nothing, as for an empty setting. */
+    include() { if (self.change || !isIdle() && !isUnchanged(toChange())) update() },
     element: h('div.editor',
+      pair && callout('info', 'This is the new name of ', mono(pair), '. The rename is not saved yet.'),
       h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format, tools),
       controlBox, note, describeRules(rules),
       h('div.row', h('label.inline', 'Type', type),
@@ -195,4 +209,19 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   validate()
   on('drafts', () => self.element.isConnected && validate(), signal)
   return self
+}
+
+/** Stands for the editor of a setting whose deletion or rename is not saved yet. */
+export function pendingRemoval(ns, key) {
+  const change = changesIn(ns).changes.get(key), rejection = h('div', {role: 'alert'})
+  const submit = () => reviewDrafts(ns).catch(error => fill(rejection, explainRejection(ns, error)))
+  return {
+    change,
+    element: h('div.editor',
+      callout('info', 'When you save, this setting is ',
+        change.pair ? ['renamed to ', mono(change.pair)] : 'deleted', '.'),
+      rejection,
+      h('div.row', button('Review', submit, {kind: 'primary', id: 'review', 'data-autofocus': true}),
+        button('Discard', () => changesIn(ns).drop([key]), {kind: 'quiet'}))),
+  }
 }

@@ -7,7 +7,8 @@ import {countSecretsAtRisk, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
   pageHeader} from './components.js'
-import {state, on, isAdmin, canEditSome, canWrite, drafts, setDraft, href, viewHref, go} from './state.js'
+import {setImportDraft} from './changeset.js'
+import {state, on, isAdmin, canEditSome, canWrite, href, viewHref, go} from './state.js'
 import {groupServices, isSystem, settingCount} from './services.js'
 import {count, mono, number, runCommand, runHint} from './format.js'
 import {h, fill, patch, lazy, coalesce} from './dom.js'
@@ -103,7 +104,7 @@ function welcome() {
   const text = h('textarea.file', {required: true, placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7'})
   const onsubmit = event => {
     event.preventDefault()
-    setDraft('', '', {...drafts.get('/'), value: text.value, target: ns, isSecret: true})
+    setImportDraft('', {value: text.value, target: ns, format: 'env', isSecret: true})
     go(viewHref('import', ''))
   }
   return h('div.card.welcome',

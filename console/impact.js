@@ -132,19 +132,18 @@ const describeUnknown = isUnlisted => h('p.hint.warning',
  * open, and when isProposal changes. finish returns the instances from before the save.
  * @param {import('./review.js').Plan} plan
  */
-export function rolloutSection(plan, input, {onSkip, isSaving, isProposal}) {
+export function rolloutSection(plan, {onSkip, isSaving, isProposal}) {
   const {ns, rows = [], request, isRecovery, isApproval, isStalled, delivers} = plan
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const urgent = h('div'), last = h('div')
   const skip = skipOffer(ns, {
-    checked: !!input.skipsRollout, isForced: !!delivers,
+    checked: !!plan.skipsRollout, isForced: !!delivers,
     onchange() {
       draw()
       askLeader()
       onSkip()
     },
   })
-  delete input.skipsRollout
   const isSkipped = () => skip.box.checked && !isProposal() // its approver decides that
   const none = {items: [], groups: [], others: [], lockedOut: []}
   let before = none, isListUnknown = false

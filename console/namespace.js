@@ -1,14 +1,15 @@
 // The table of one namespace, now or at a past revision.
 
-import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader,
-  compareHref, rollbackLine, statusLine} from './tables.js'
+import {valuePreview, unsavedBadge, changeSignature, temporaryBadge, followLink, trackOpenSetting, noAccess,
+  namespaceHeader, compareHref, rollbackLine, statusLine} from './tables.js'
 import {openProposals} from './proposals.js'
 import {undeliveredBadge, watchUndelivered} from './failures.js'
-import {EntryList, loadLive, ignoreOutage} from './store.js'
+import {EntryList, loadLive, revertOf, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
   pagedTable} from './components.js'
-import {state, on, canRead, canEdit, canEditSome, getDraft, listDrafts, href, viewHref, refOf} from './state.js'
+import {changesIn, pendingChange} from './changeset.js'
+import {state, on, canRead, canEdit, canEditSome, href, viewHref, refOf} from './state.js'
 import {isSealed, affectsRecipients, sharingRuleOf, namesNamespace, recipientsKey} from './services.js'
 import {ago, breakable, count, isBooleanText, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -72,10 +73,10 @@ export async function namespaceView(route, signal) {
     kind: 'settings', label: 'Settings',
     signatureOf: ({path, label, depth, size, isCollapsed}) => {
       if (size) return JSON.stringify([path, label, depth, size, isCollapsed])
-      const entry = list.entries.get(path), draft = isEditable && getDraft(ns, path)
+      const entry = list.entries.get(path)
       return JSON.stringify([
-        path, label, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path),
-        changedSince.has(path), isUndelivered(path), readersOf(entry),
+        path, label, depth, entry?.revision, changeSignature(changeOf(path)), selected.has(path),
+        changedSince.has(path), isUndelivered(path), readersOf(entry), isTemporary(entry),
       ])
     },
     renderRow(row) {
@@ -88,6 +89,8 @@ export async function namespaceView(route, signal) {
     h('th.updated', 'Updated'))
   const markOpen = trackOpenSetting(table.element, signal)
 
+  const changeOf = key => isEditable ? pendingChange(ns, key) : undefined
+  const isTemporary = entry => !when && !!revertOf(entry?.key, entry)
   const readersOf = entry =>
     isSealed(entry?.value) && recipients && (recipients.of(entry) ?? []).join(', ')
 
@@ -106,18 +109,18 @@ export async function namespaceView(route, signal) {
   }
 
   function settingRow({path: key, label}) {
-    const entry = list.entries.get(key), draft = isEditable && getDraft(ns, key), shown = draft || entry
+    const entry = list.entries.get(key), change = changeOf(key), shown = change?.to ?? entry ?? change.base
     const isSwitch = isEditable && isBooleanText(entry?.value) && isBooleanText(shown.value) &&
-      !(draft && draft.isSecret)
-    const readers = !draft && readersOf(entry), isMasked = changedSince.has(key) && mayBePassword(key, entry.value)
-    return h('tr.setting', {class: draft && 'unsaved', onclick: followLink},
+      change?.to !== null && !change?.to.isSecret
+    const readers = !change && readersOf(entry), isMasked = changedSince.has(key) && mayBePassword(key, entry.value)
+    return h('tr.setting', {class: change && 'unsaved', onclick: followLink},
       isSelectable && h('td.select',
         entry && checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
       h('td.key', h('a', {href: href(ref, key), 'data-row': true, 'aria-label': key}, keyName(label))),
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
         isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
-        readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(),
-        isUndelivered(key) && undeliveredBadge(),
+        readers && h('span.muted', 'for ' + readers), change && unsavedBadge(change),
+        isTemporary(entry) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
         changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }
@@ -135,13 +138,13 @@ export async function namespaceView(route, signal) {
     const clear = () => select([...selected], false)
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button('Copy to…', () => copyToNamespace(ns, isEverything ? null : [...selected].sort())),
-      isEditable && button('Delete…', () => deleteSettings(ns, [...selected], clear),
+      isEditable && button('Delete…', () => deleteSettings(ns, [...selected].map(key => list.entries.get(key)), clear),
         {kind: 'danger', icon: 'trash', 'aria-label': 'Delete selected'}),
       button('Clear', clear, {kind: 'quiet'})))
   }
 
   function draw() {
-    const added = isEditable ? listDrafts(ns).map(({key}) => key).filter(key => !list.entries.has(key)) : []
+    const added = isEditable ? changesIn(ns).pending.map(([key]) => key).filter(key => !list.entries.has(key)) : []
     const keys = (added.length ? [...list.keys, ...added].sort() : list.keys)
       .filter(key => key !== recipientsKey && !sharingRuleOf(ns, key))
     if (sharingRulesSection) patch(sharingRules, sharingRulesSection([...list.entries.values()], !when))
@@ -196,7 +199,7 @@ export async function namespaceView(route, signal) {
 
   const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
   on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
-  on('drafts', draw, signal)
+  on('drafts reverts', draw, signal)
   drawHeader()
   draw()
   const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)

@@ -1,18 +1,20 @@
 // Promotes settings from one environment to another. The user adjusts each value, and the result
-// becomes drafts in the target.
+// is a change set of its own, which only Keep as draft adds to the tab's.
 
 import {valuePreview} from './tables.js'
 import {textControl, isPlainEnter} from './editor.js'
-import {reviewDrafts, showRejection, suggestComment} from './drafts.js'
+import {reviewChanges, explainRejection} from './drafts.js'
 import {failuresIn} from './failures.js'
 import {isStopped} from './verdict.js'
 import {describeSecret, secretVariables, copyCommand} from './secrets.js'
 import {typeError} from './rules.js'
+import {loadReverts, revertOf} from './store.js'
 import {getEntries} from './api.js'
-import {button, badge, callout, secretTools, openDialog, closeDialog, submitButton,
+import {button, badge, callout, secretTools, openDialog, closeDialog, cancelButton, submitButton,
   showError} from './components.js'
 import {looksLikePassword} from './password.js'
-import {state, getDraft, setDrafts, watchUser} from './state.js'
+import {ChangeSet, changesIn, pendingChange} from './changeset.js'
+import {state, watchUser} from './state.js'
 import {isSealed, typeOf, isProduction, siblingsOf, spellingID, variableName} from './services.js'
 import {count, keyName, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
@@ -23,21 +25,22 @@ const pageSize = 100
  * @typedef {object} PromotionFields
  * @property {string} key
  * @property {import('./state.js').Entry} source
+ * @property {?import('./state.js').Entry} base
  * @property {boolean} [isSecretChosen]  until it is, isSecret follows the input
  *
- * @typedef {import('./state.js').Draft & PromotionFields} Promotion
+ * @typedef {import('./changeset.js').Value & PromotionFields} Promotion
  */
 
 // By "FROM TO", what the user has typed for each key. It survives Escape and leaving the page.
 const unfinished = new Map()
 
 /**
- * Returns a draft for each source entry that would change the target. It uses the target's spelling
- * of the key. The draft is an empty secret if either side is a secret, or if the key is new and
+ * Returns a promotion for each source entry that would change the target. It uses the target's spelling
+ * of the key. Its value is an empty secret if either side is a secret, or if the key is new and
  * secrets holds its variable name.
  * @returns {Promotion[]}
  */
-function planPromotion(sources, targets, to, secrets) {
+function planPromotion(sources, targets, secrets) {
   const bySpelling = Map.groupBy(targets, ({key}) => spellingID(key))
   const sourceKeys = new Set(sources.map(({key}) => key))
   const taken = new Set()
@@ -45,9 +48,8 @@ function planPromotion(sources, targets, to, secrets) {
     const spellings = bySpelling.get(spellingID(source.key)) ?? []
     const base = spellings.find(({key}) => key === source.key) ??
       spellings.find(({key}) => !sourceKeys.has(key) && !taken.has(key)) ?? null
-    const key = base?.key ?? source.key, draft = getDraft(to, key), common = {key, source, base}
+    const key = base?.key ?? source.key, common = {key, source, base}
     taken.add(key)
-    if (draft) return {...common, ...draft, isSecretChosen: true} // the user's own edit comes first
     if (isSealed(source.value) || (base ? isSealed(base.value) : secrets.has(variableName(key)))) {
       const type = typeOf(isSealed(base?.value) ? base : source)
       return {...common, value: '', type, isSecret: true, isSecretChosen: true}
@@ -131,19 +133,17 @@ function promotionFields(promotions, to, typed) {
 const keysNote = (tone, text, keys) => keys.length > 0 &&
   callout(tone, text, mono(keys.slice(0, 10).join(', ')), keys.length > 10 && ` and ${keys.length - 10} more`)
 
-/**
- * Opens the dialog that promotes keys. It never deletes. onDrafted is called once the drafts exist.
- */
-export async function promote(from, to, keys, onDrafted) {
+/** Opens the dialog that promotes keys. It never deletes. onDone is called once they are saved or kept. */
+export async function promote(from, to, keys, onDone) {
   const hasMovedOn = watchUser()
   const [all, targets, knownSecrets] = await Promise.all([
-    getEntries(from), getEntries(to), secretVariables([to, ...siblingsOf(state.namespaces, to)]),
+    getEntries(from), getEntries(to), secretVariables([to, ...siblingsOf(state.namespaces, to)]), loadReverts(),
   ])
   if (hasMovedOn()) return
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
   const direction = `${from} ${to}`, typed = unfinished.get(direction) ?? new Map()
   unfinished.set(direction, typed)
-  const promotions = planPromotion(sources, targets, to, knownSecrets).map(planned =>
+  const promotions = planPromotion(sources, targets, knownSecrets).map(planned =>
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
@@ -151,7 +151,9 @@ export async function promote(from, to, keys, onDrafted) {
     failuresIn(from).some(isStopped) &&
       callout('danger', 'A rollout failed in ', mono(from), ', possibly because of these values.'),
     keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
-      keys.filter(key => getDraft(from, key))),
+      keys.filter(key => pendingChange(from, key))),
+    keysNote('warning', ['This ignores your unsaved changes in ', mono(to), ', and Keep as draft replaces them: '],
+      promotions.map(({key}) => key).filter(key => pendingChange(to, key))),
     keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),
   ]
   if (!promotions.length) {
@@ -160,21 +162,24 @@ export async function promote(from, to, keys, onDrafted) {
     })
   }
 
-  function close() {
-    for (const {key} of promotions) typed.delete(key)
-    closeDialog()
+  const temporary = new Set(sources.filter(source => revertOf(source.key, source)))
+  const toChangeSet = () => new ChangeSet(to, promotions.filter(isChange).map(promotion => {
+    const {key, source, base, value, type, isSecret} = promotion
+    const temporaryIn = temporary.has(source) && value === source.value ? from : undefined
+    return [key, {base, to: {value, type, isSecret, temporaryIn}}]
+  }), {comment: 'Promote from ' + from})
+  const forget = () => { for (const {key} of promotions) typed.delete(key) }
+  const finish = () => {
+    forget()
+    onDone()
   }
   function keep() {
-    if (!form.reportValidity()) return false
-    setDrafts(to, promotions.map(promotion => {
-      const {key, value, type, base, isSecret} = promotion
-      return [key, isChange(promotion) && {value, type, base, isSecret}]
-    }))
-    if (promotions.some(isChange)) suggestComment(to, 'Promote from ' + from)
-    close()
-    onDrafted()
-    return true
+    if (!form.reportValidity()) return
+    closeDialog()
+    changesIn(to).merge(toChangeSet())
+    finish()
   }
+  const rejection = h('div.stack', {role: 'alert'})
   const secrets = sources.filter(({value}) => isSealed(value)).map(({key}) => key)
   const fields = promotionFields(promotions, to, typed)
   fields[0].querySelector('textarea').dataset.autofocus = ''
@@ -182,16 +187,20 @@ export async function promote(from, to, keys, onDrafted) {
     title, ns: to, isWide: true,
     body: [
       h('p.muted', 'Adjust each value for ', mono(to), '. You review them before they are applied as one revision.'),
-      notes, fields,
+      rejection, notes, fields,
       secrets.length > 0 && !isProduction(from) && [ // a production secret should stay there
         h('p.hint', 'The web UI cannot read secrets. To use the same values instead, run this command.'),
         copyCommand(from, to, secrets),
       ],
     ],
-    actions: [button('Cancel', close), button('Keep as draft', keep), submitButton('Review')],
+    actions: [cancelButton('Cancel', forget), button('Keep as draft', keep), submitButton('Review')],
     onSubmit() {
       if (!promotions.some(isChange)) return showError('Nothing to promote. Enter or change a value.')
-      return keep() && reviewDrafts(to).catch(error => showRejection(to, error))
+      const plan = {onBack: () => promote(from, to, keys, onDone), onCancel: forget, onCommit: finish}
+      return reviewChanges([toChangeSet()], plan).catch(error => {
+        fill(rejection, explainRejection(to, error))
+        rejection.scrollIntoView({block: 'nearest'})
+      })
     },
   })
 }

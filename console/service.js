@@ -1,13 +1,14 @@
 // The matrix of a service: one row per key, one column per environment.
 
-import {valuePreview, absentBadge, unsavedBadge, followLink, trackOpenSetting, environmentTabs,
-  statusLine} from './tables.js'
+import {valuePreview, absentBadge, unsavedBadge, changeSignature, temporaryBadge, followLink, trackOpenSetting,
+  environmentTabs, statusLine} from './tables.js'
 import {openProposals} from './proposals.js'
 import {undeliveredBadge, watchUndelivered} from './failures.js'
-import {EntryList, watchBaseKeys} from './store.js'
+import {EntryList, watchBaseKeys, revertOf} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
-import {state, on, emit, canEdit, whyNotEditable, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
+import {changesIn, pendingChange} from './changeset.js'
+import {state, on, emit, canEdit, whyNotEditable, encodeKey, href, viewHref} from './state.js'
 import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey, spellingID} from './services.js'
 import {count, keyName, mono, number, typeName} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
@@ -84,32 +85,31 @@ export async function serviceView({args: [service]}, signal) {
   const selectAll = checkbox('Select all', false, ({target}) => select(shownRows.map(({key}) => key), target.checked))
   const keyIn = (ns, row) => keysByRow.get(row)[columns.findIndex(column => column.ns === ns)]
   const promotion = promotionBar(columns, selected, keyIn, () => select([...selected], false))
-  const draftOf = (ns, key) => canEdit(ns) && getDraft(ns, key)
+  const changeOf = (ns, key) => canEdit(ns) ? pendingChange(ns, key) : undefined
   const table = pagedTable({
     kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
     signatureOf: ({key, keys, entries}) => JSON.stringify([
       key, keys, selected.has(key), isInherited(key), entries.map(entry => entry?.revision),
       columns.map(({list, isUndelivered}, i) => [!entries[i] && list.isComplete, isUndelivered(keys[i])]),
-      columns.map(({ns}, i) => draftOf(ns, keys[i]))
-        .map(draft => draft && [draft.value.slice(0, 500), draft.type, draft.isSecret]),
+      columns.map(({ns}, i) => [changeSignature(changeOf(ns, keys[i])), !!revertOf(keys[i], entries[i])]),
     ]),
   })
   table.element.style.setProperty('--columns', String(columns.length))
   const markOpen = trackOpenSetting(table.element, signal)
 
   function renderRow({key: row, keys, entries, differs}) {
-    const values = columns.map(({ns}, i) => draftOf(ns, keys[i]) || entries[i])
+    const values = columns.map(({ns}, i) => changeOf(ns, keys[i])?.to ?? entries[i])
     const showsTypes = new Set(values.filter(Boolean).map(typeOf)).size > 1
     const cells = columns.map(({ns, environment, list, isUndelivered}, i) => {
-      const key = keys[i], draft = draftOf(ns, key), shown = values[i], isAbsent = !shown && list.isComplete
-      const tone = draft ? 'unsaved' : isAbsent && !isInherited(key) ? 'missing' : differs[i] && 'differs'
+      const key = keys[i], change = changeOf(ns, key), shown = values[i], isAbsent = !shown && list.isComplete
+      const tone = change ? 'unsaved' : isAbsent && !isInherited(key) ? 'missing' : differs[i] && 'differs'
       const label = {'data-environment': environment, 'data-production': isProduction(ns)}
       return h('td.cell', {class: tone, ...label, onclick: followLink},
         h('a', {href: hrefOf(ns, key), 'data-row': true, 'data-cell': `${ns}/${key}`},
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
           shown ? valuePreview(shown) : isAbsent ? absentBadge(isInherited(key)) : '…',
-          shown && showsTypes && badge(typeName(typeOf(shown))), draft && unsavedBadge(),
-          isUndelivered(key) && undeliveredBadge(),
+          shown && showsTypes && badge(typeName(typeOf(shown))), change && unsavedBadge(change),
+          revertOf(key, entries[i]) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
           key !== row && h('span.hint', 'as ', mono(keyName(key)))))
     })
     return h('tr', canPromote &&
@@ -123,8 +123,8 @@ export async function serviceView({args: [service]}, signal) {
   }
 
   draw = () => {
-    keysByRow = matchSpellings(
-      columns.map(({ns, list}) => new Set([...list.keys, ...canEdit(ns) ? listDrafts(ns).map(({key}) => key) : []])))
+    keysByRow = matchSpellings(columns.map(({ns, list}) =>
+      new Set([...list.keys, ...canEdit(ns) ? changesIn(ns).pending.map(([key]) => key) : []])))
     for (const key of selected) if (!keysByRow.has(key)) selected.delete(key)
     const matches = matcher(filter), isComplete = columns.every(({list}) => list.isComplete)
     const isWanted = ({keys, entries}) => {
@@ -160,7 +160,7 @@ export async function serviceView({args: [service]}, signal) {
       h('div.callout.info.row', h('span.grow', 'The environments of this service have changed.'),
         button('Reload', () => emit('reload'))))
   }, signal)
-  on('drafts', draw, signal)
+  on('drafts reverts', draw, signal)
   draw()
 
   const header = pageHeader({

@@ -12,12 +12,6 @@ import {isSystem, matchesPattern} from './services.js'
  * @property {string[]} args
  * @property {string} hash
  *
- * @typedef {object} Draft  An unsaved edit.
- * @property {string} value
- * @property {string} type   also of a secret
- * @property {?Entry} base   the entry that the edit started from
- * @property {boolean} [isSecret]
- *
  * @typedef {object} Access  What an API key or a user may do.
  * @property {string} [actor]
  * @property {string} [role]
@@ -89,7 +83,8 @@ export const state = {
 //   undo          the user wants to undo a failed change; the listener receives it
 //   deliver       the user wants the pending changes delivered; the listener receives their namespace
 //   status        the health of the cluster has been updated
-//   drafts        a draft has changed
+//   drafts        an unsaved change or import has changed
+//   dialog        a dialog has been opened, closed or typed in
 //   route         state.route has changed
 //   reload        the current view must be built again
 //   unauthorized  the node has rejected the API key; the listener receives the reason
@@ -103,11 +98,11 @@ export function on(names, listener, signal) {
 }
 
 let userChanges = 0
-on('route drafts', () => userChanges++)
+on('route drafts dialog', () => userChanges++)
 
 /**
- * Returns a function that reports whether the user has since navigated or edited something. A
- * dialog that was still loading by then would show outdated input, and take the focus.
+ * Returns a function that reports whether the user has since navigated, edited or cancelled something.
+ * A dialog that was still loading by then would show outdated input, and take the focus.
  */
 export function watchUser() {
   const start = userChanges
@@ -157,44 +152,6 @@ export function whyNotEditable(ns) {
 
 export const isAdmin = () => state.me.role === 'admin'
 export const isUnrestrictedAdmin = () => isAdmin() && !state.me.namespaces
-
-// Drafts by namespace/key. The import form uses an empty key.
-export const drafts = new Map(JSON.parse(tabStorage.drafts || '[]'))
-
-/** @returns {Draft | undefined} */
-export const getDraft = (ns, key) => drafts.get(ns + '/' + key)
-
-/** Stores a draft, or removes it if there is none. */
-export const setDraft = (ns, key, draft) => setDrafts(ns, [[key, draft]])
-
-/** Like setDraft, for a list of [key, draft] pairs. */
-export function setDrafts(ns, pairs) {
-  const changed = pairs.filter(([key, draft]) =>
-    draft ? drafts.set(ns + '/' + key, draft) : drafts.delete(ns + '/' + key))
-  if (!changed.length) return
-  if (document.hidden) storeDrafts()
-  else delete tabStorage.drafts
-  emit('drafts')
-}
-
-/**
- * Keeps all drafts but secrets for a reload. Browsers write session storage to disk, and a user may
- * type a value before turning on Secret, so this waits until the page is hidden.
- */
-function storeDrafts() {
-  try {
-    tabStorage.drafts = JSON.stringify([...drafts].filter(([, {isSecret}]) => !isSecret))
-  } catch {
-    delete tabStorage.drafts // over quota
-  }
-}
-addEventListener('pagehide', storeDrafts)
-addEventListener('visibilitychange', () => document.hidden && storeDrafts()) // a discarded tab gets no pagehide
-
-/** Returns the edited settings, of one namespace or of all, as drafts with ns and key. */
-export const listDrafts = only => [...drafts]
-  .map(([name, draft]) => ({...draft, ns: name.split('/')[0], key: name.slice(name.indexOf('/') + 1)}))
-  .filter(({ns, key}) => key && (!only || ns === only))
 
 // A URL fragment is #/NAMESPACE@WHEN/KEY or #/-/VIEW/ARGUMENTS. "-" is not a valid namespace.
 export const encodeKey = key => key.split('/').map(encodeURIComponent).join('/')

@@ -165,6 +165,17 @@ export const countSecretsAtRisk = coalesce(async () => {
   return [...entries.values()].reduce((total, {count}) => total + count, 0)
 })
 
+export async function loadReverts() {
+  const reverts = await getAll('/reverts')
+  if (JSON.stringify(reverts) === JSON.stringify(state.reverts)) return
+  state.reverts = reverts
+  emit('reverts')
+}
+
+/** Returns the scheduled revert of an entry, if its value is temporary. */
+export const revertOf = (key, entry) =>
+  state.reverts.find(({revision, keys}) => revision === entry?.revision && keys.includes(key))
+
 /** Polls the node's health, the cluster's members and the pending reverts. */
 export const pollStatus = coalesce(async () => {
   try {
@@ -174,12 +185,6 @@ export const pollStatus = coalesce(async () => {
   }
   if (state.me.role && !state.health.isSilent) {
     const loadCluster = async () => { state.cluster = (await send({path: '/cluster'}, quiet)).body }
-    const loadReverts = async () => {
-      const reverts = await getAll('/reverts')
-      if (JSON.stringify(reverts) === JSON.stringify(state.reverts)) return
-      state.reverts = reverts
-      emit('reverts')
-    }
     if (hasMissedProposals) refreshProposals()
     await Promise.allSettled([loadCluster(), loadReverts()])
   }

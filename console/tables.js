@@ -12,7 +12,7 @@ import {h, patch, lazy} from './dom.js'
 
 const {newSetting, deleteNamespace} = lazy('./actions.js')
 
-/** Renders a value, or its draft, for a table cell. The style sheet clips it to a few lines. */
+/** Renders a value, saved or not, for a table cell. The style sheet clips it to a few lines. */
 export function valuePreview({value, isSecret = false}) {
   if (isSecret || isSealed(value)) return h('span.secret', icon('lock'), 'Secret')
   if (!value) return h('span.muted', '(empty)')
@@ -24,7 +24,15 @@ export function valuePreview({value, isSecret = false}) {
 /** Stands for the value of a key that a namespace lacks. */
 export const absentBadge = isInherited => isInherited ? badge('Inherited') : badge('Missing', 'warning')
 
-export const unsavedBadge = () => badge('Unsaved', 'info')
+/** @param {import('./changeset.js').Change} change */
+export const unsavedBadge = ({to, pair}) =>
+  to ? badge('Unsaved', 'info') : badge(pair ? 'Unsaved rename' : 'Unsaved deletion', 'danger')
+
+/** Returns what a table shows of an unsaved change. @param {import('./changeset.js').Change} [change] */
+export const changeSignature = change =>
+  change && [change.to?.value.slice(0, 500), change.to?.type, change.to?.isSecret, change.pair]
+
+export const temporaryBadge = () => badge([icon('clock'), 'Temporary'], 'warning')
 
 /** Creates the line that mentions the leader's last rollback in a namespace, for as long as it is recent. */
 export function rollbackLine(ns, signal) {

@@ -1,0 +1,174 @@
+// The one path to a change of settings: a request, the server's dry run, a review of the server's
+// rows, and the same request with preconditions.
+
+import {review, diffList, serverWarning} from './review.js'
+import {rowsNeedingEncryption, copyCommandHelp, notesOf, lastRuleHelp} from './secrets.js'
+import {isConfigEvent} from './store.js'
+import {quiet, configPath, send, previewWrite, get, findNote, ifMissing} from './api.js'
+import {callout, openDialog, cancelButton, submitButton} from './components.js'
+import {watchUser} from './state.js'
+import {isSealed} from './services.js'
+import {ago, count, mono} from './format.js'
+import {h} from './dom.js'
+
+/**
+ * @typedef {import('./review.js').Plan} Plan
+ * @typedef {import('./review.js').Row} Row
+ *
+ * @typedef {object} BatchFields
+ * @property {Partial<import('./api.js').Request>} request  the path defaults to the namespace's entries
+ * @property {(row: Row) => ?Row} [mapRow]  changes how a row is displayed, or hides it
+ * @property {Function} [onStale]  handles a 412 of the dry run, if the request has preconditions of its own
+ *
+ * @typedef {Omit<Plan, 'request'> & BatchFields} BatchPlan
+ */
+
+/** Reviews the rows of a write's dry run. @type {(ns: string, plan: BatchPlan) => Promise<void>} */
+export const reviewBatch = (ns, plan) => reviewRows({input: {}, ...plan, ns}, () => previewBatch(ns, plan))
+
+const signatureOf = ({key, from, to}) => JSON.stringify([key, from?.revision, to?.value, to?.type])
+
+/**
+ * Reviews what load returns: rows, the request that saves exactly those, and more fields of the plan.
+ * After a conflict, it resends the request if the rows are the same.
+ * @param {Omit<BatchPlan, 'request'>} plan
+ * @param {() => Promise<Partial<Plan> & {request: Plan['request'], left?: string[], emptyText?: string}>} load
+ */
+export async function reviewRows(plan, load) {
+  const {ns, title} = plan
+  const loadCurrent = async () => {
+    const hasMovedOn = watchUser()
+    try {
+      const preview = await load()
+      return hasMovedOn() ? null : preview
+    } catch (error) {
+      if (error.status !== 412 || !plan.onStale) throw error
+      if (!hasMovedOn()) await plan.onStale(error)
+    }
+  }
+
+  function show(preview, notice) {
+    const {rows} = preview, notes = [notice, plan.notes, preview.notes]
+    if (!rows.length) {
+      const body = [h('p', preview.emptyText ?? 'No changes to save.'), notes]
+      return openDialog({title, ns, body, actions: submitButton('Close')})
+    }
+    review({
+      isDestructive: rows.some(({to}) => !to), ...plan, ...preview, notes,
+      async onConflict() {
+        const next = await loadCurrent()
+        if (!next) return
+        const reviewed = new Set(rows.map(signatureOf)), skipped = new Set(next.left)
+        const changed = next.rows.filter(row => !reviewed.has(signatureOf(row)))
+          .concat(rows.filter(({key}) => skipped.has(key)))
+        if (changed.length) await showConflict(ns, changed.map(({key}) => key), () => reviewRows(plan, load))
+        else if (next.rows.length === rows.length) return {headers: next.request.headers ?? {}}
+        else show(next, callout('info', 'Nothing was saved, because some of these changes are no longer needed.'))
+      },
+    })
+  }
+  const preview = await loadCurrent()
+  if (preview) show(preview)
+}
+
+/** Names who has changed some keys during a review. */
+async function showConflict(ns, keys, reviewAgain) {
+  const hasMovedOn = watchUser(), events = await lastChanges(ns, keys), rest = keys.length - events.length
+  if (hasMovedOn()) return
+  const side = (value, type) => value === null ? null : {value, type}
+  const toRow = ({key, oldValue, newValue, type}) => ({key, from: side(oldValue, type), to: side(newValue, type)})
+  openDialog({
+    title: ['Conflict in ', mono(ns)], ns, isWide: true, onSubmit: reviewAgain,
+    body: [
+      callout('warning', events.map(event => h('p', describeChange(event), '.')),
+        h('p', rest > 0 && `${count(rest, 'more setting')} changed. `, 'Nothing was saved.')),
+      events.length > 0 && diffList(ns, events.map(toRow), 'Their changes'),
+    ],
+    actions: [cancelButton(), submitButton('Review again')],
+  })
+}
+
+const exposesSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(to.value)
+
+/** Does a dry run, and returns what reviewRows needs. @param {BatchPlan} plan */
+async function previewBatch(ns, plan) {
+  const {request: planned, mapRow = row => row, onStale, temporaryKeys = []} = plan
+  const request = {path: configPath(ns), ...planned, query: {...planned.query}}, {query} = request
+  if (query.from) query.from = await pinRevision(query.from)
+  const {body, headers} = await previewWrite(ns, request)
+  const etag = headers.get('ETag') // of the state being reviewed
+  if (!onStale) request.headers = etag ? {'If-Match': etag} : {'If-None-Match': '*'}
+
+  const isCopy = query.from && query.from.split('@')[0] !== ns
+  const forCLI = isCopy ? await rowsNeedingEncryption(ns, body) : []
+  const exposed = query.from ? body.items.filter(exposesSecret) : []
+  const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI])).map(mapRow).filter(Boolean)
+  const lastRule = findNote(body, 'last-rule-removed'), temporary = findNote(body, 'temporary-source')
+  const aboutSecrets = ['access-gained', 'access-lost', 'unlabelled', 'plaintext-refused']
+    .map(code => findNote(body, code))
+  const moot = [lastRule, temporary, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
+  const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
+  const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
+  const left = body.left ?? [], keys = new Set(rows.map(({key}) => key))
+  return {
+    request, rows, left,
+    notes: [
+      warnings.map(serverWarning),
+      await explainSkipped(ns, left),
+      exposed.map(({key}) =>
+        callout('warning', 'Skipped: ', mono(key), ' is a secret and must be replaced individually.')),
+      forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
+      rows.length > 1 && h('p.muted', summarize(rows)),
+    ],
+    temporaryKeys: [...temporaryKeys, ...temporary?.keys.filter(key => keys.has(key)) ?? []],
+    emptyText: left.length ? 'Nothing to undo.' : undefined,
+    refusal: lastRule && lastRuleHelp(lastRule.keys),
+  }
+}
+
+/** Makes the request of a copy or a restore leave out some rows, and returns the others. */
+function skipRows(request, all, skipped) {
+  if (!skipped.size) return all
+  const rows = all.filter(row => !skipped.has(row))
+  if (request.method === 'PATCH') {
+    request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
+  } else {
+    request.query.key = rows.map(({key}) => key)
+  }
+  return rows
+}
+
+function summarize(rows) {
+  const deleted = rows.filter(({to}) => !to).length, size = count(rows.length, 'setting')
+  if (deleted === rows.length) return `${size} will be deleted in one revision.`
+  return [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
+}
+
+/**
+ * Pins a reference to its current revision, so that later changes to it cannot alter what was
+ * reviewed.
+ */
+async function pinRevision(ref) {
+  if (/@\d+$/.test(ref)) return ref
+  const {headers} = await send({path: `/namespaces/${ref}/keys`, query: {limit: 1, consistent: true}}, quiet)
+  return `${ref.split('@')[0]}@${headers.get('Confman-At') || headers.get('Confman-Revision')}`
+}
+
+/** Returns the event that last changed each of the first few keys, if the history has it. */
+export async function lastChanges(ns, keys) {
+  const histories = await Promise.all(keys.slice(0, 5)
+    .map(key => get('/audit/' + ns, {key, limit: 5, consistent: true}, quiet).catch(ifMissing(null))))
+  return histories.map(response => response?.body.items.find(isConfigEvent)).filter(Boolean)
+}
+
+export const describeChange = ({actor, key, newValue, timestamp}) =>
+  [h('b', actor), newValue === null ? ' deleted ' : ' changed ', mono(key), timestamp && [' ', ago(timestamp)]]
+
+/** Reports who last changed each key that an undo skips. */
+async function explainSkipped(ns, keys) {
+  const events = await lastChanges(ns, keys), rest = keys.length - events.length
+  return [
+    events.map(event => callout('warning', describeChange(event), ', so it is skipped.')),
+    rest > 0 && callout('warning', `${count(rest, 'more setting')} skipped.`),
+  ]
+}
