@@ -155,7 +155,7 @@ func TestConsoleProposingActions(t *testing.T) {
 	last := n.put(t, ns, "LEVEL", "error").Revision
 	p := s.openSignedIn(n, s.ana, "#/-/import/"+ns)
 	p.allowErrors("412")
-	p.fill("Settings to import", "CACHE=on\nAPI_PASSWORD=correct-horse-battery")
+	p.enterImport("env", "CACHE=on\nAPI_PASSWORD=correct-horse-battery")
 	p.waitText("2 new settings", "#import-status")
 	p.click("Review")
 	imported := s.propose(p, "API_PASSWORD", "CACHE")

@@ -755,11 +755,13 @@ func TestConsoleReviewStaysCurrent(t *testing.T) {
 		isRefused   = `!!document.querySelector('#skip .danger a')`
 	)
 
+	// There is no review without a dry run.
 	p.dropRequests("dry-run")
 	p.fill("Value", "2")
-	p.review()
-	p.waitFor(isUnknown)
+	p.press("Ctrl+Enter")
+	p.waitText("No response", ".editor .callout")
 	p.dropRequests("")
+	p.review()
 	p.pollUntil(isProtected)
 
 	os.Remove(database)

@@ -11,7 +11,7 @@ export const formats = {
   yaml: {label: 'YAML', extension: /\.ya?ml$/i},
   toml: {label: 'TOML', extension: /\.toml$/i},
   properties: {label: 'Properties', extension: /\.properties$/i},
-  flat: {label: 'Flat JSON'},
+  flat: {label: 'Flat JSON', extension: /\.flat\.json$/i},
 }
 
 async function download(ref, format) {
@@ -21,7 +21,7 @@ async function download(ref, format) {
   const warning = `This file holds ${count(secrets, 'secret')} as ciphertext. For the plaintext, a recipient can run `
   const heading = secrets && format === 'env' ? `# ${warning}${command}\n` : ''
   if (secrets) toast(warning, mono(command))
-  downloadFile(`${ref}.${format === 'flat' ? 'json' : format}`, [heading, body])
+  downloadFile(`${ref}.${format === 'flat' ? 'flat.json' : format}`, [heading, body])
 }
 
 /** Saves the concatenation of some strings as a file. */
