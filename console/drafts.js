@@ -156,13 +156,12 @@ async function resolveConflicts(sets, plan, error) {
   const stale = [...changes].filter(([key, {base}]) => theirs(key)?.revision !== base?.revision)
   if (!stale.length) throw error
 
-  // Deleting a setting is not equal to renaming it.
-  const isDone = key => !changes.has(key) || isSame(theirs(key), changes.get(key).to)
-  const isEqual = (key, change) => isDone(key) && (!!change.to || isDone(change.pair))
-  const settled = new Map(stale.filter(([key, change]) => isEqual(key, change) || isSame(theirs(key), change.base)))
+  const isStored = key => !changes.has(key) || !changes.get(key).to?.isSecret && isSame(theirs(key), changes.get(key).to)
+  const isDone = key => isStored(key) && isStored(changes.get(key).pair) // a deletion is only half of a rename
+  const settled = new Map(stale.filter(([key, {base}]) => isDone(key) || isSame(theirs(key), base)))
   const equal = [...settled.keys()].filter(isDone)
   for (const [set, own] of Map.groupBy(settled, ([key]) => holderOf(key))) {
-    set.put(own.map(([key, change]) => [key, {...change, base: theirs(key)}]))
+    set.put(own.map(([key, change]) => [key, isDone(key) ? null : {...change, base: theirs(key)}]))
   }
   const done = equal.length > 0 &&
     callout('info', 'Someone has already made your change to ', mono(listKeys(equal)), '.')

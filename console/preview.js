@@ -62,7 +62,7 @@ export async function reviewRows(plan, load) {
         const changed = next.rows.filter(row => !reviewed.has(signatureOf(row)))
           .concat(rows.filter(({key}) => skipped.has(key)))
         if (changed.length) await showConflict(ns, changed.map(({key}) => key), () => reviewRows(plan, load))
-        else if (next.rows.length === rows.length) return {headers: next.request.headers ?? {}}
+        else if (next.rows.length === rows.length) return next
         else show(next, callout('info', 'Nothing was saved, because some of these changes are no longer needed.'))
       },
     })
