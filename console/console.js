@@ -64,7 +64,7 @@
 //   browser.js       the check for a browser that is too old
 import {onKeyDown, ignoreComposition} from './keyboard.js'
 import {startShell} from './shell.js'
-import {extractKey, showSignIn, hideSignIn, finishSSO} from './signin.js'
+import {extractKey, showSignIn, hideSignIn, keepLogin, finishSSO} from './signin.js'
 import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
@@ -76,7 +76,7 @@ import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
 import {send} from './api.js'
 import {toast, showError} from './components.js'
 import {claimTab} from './changeset.js'
-import {state, on, emit, tabStorage, deviceStorage} from './state.js'
+import {state, on, emit} from './state.js'
 import {$, fill, lazy} from './dom.js'
 import {isSupported} from './browser.js'
 
@@ -98,7 +98,7 @@ Object.assign(views, {
   proposals: proposalsView, proposal: proposalView,
 })
 
-const isSignedIn = () => !!state.me.role && !$('signin')
+const isSignedIn = () => !!state.apiKey && !!state.me.role && !$('signin')
 
 function signIn(apiKey) {
   state.apiKey = apiKey
@@ -131,8 +131,7 @@ async function start() {
     toast(error.detail)
     return setTimeout(start, 2000)
   }
-  tabStorage.apiKey = state.apiKey
-  if (deviceStorage.stays === 'yes') deviceStorage.apiKey = state.apiKey
+  keepLogin()
   if (!claimTab(state.me.actor)) return location.reload()
   hideSignIn()
   emit('status')

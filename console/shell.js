@@ -54,7 +54,7 @@ function drawNotices() {
     : state.failures.length ? failureNotice(state.failures) : asksToStay && stayNotice())
 }
 
-/** Asks once whether to store the API key on this device. */
+/** Asks whether to store the API key on this device. No other login inherits a yes. */
 function stayNotice() {
   const choose = stays => () => {
     deviceStorage.stays = stays

@@ -2,7 +2,7 @@
 
 import {quiet, send, problem} from './api.js'
 import {button, codeBlock, field, closeDialog, submitButton} from './components.js'
-import {state, tabStorage, deviceStorage, decode} from './state.js'
+import {state, emit, tabStorage, deviceStorage, decode} from './state.js'
 import {mono} from './format.js'
 import {$, h, fill} from './dom.js'
 
@@ -50,11 +50,58 @@ export function showSignIn(error, onKey) {
   requestKeyFromOpener(onKey)
 }
 
-/** Forgets the API key and, if it is an SSO session, ends it on the server. */
-export async function signOut() {
-  tabStorage.apiKey = ''
+/** Forgets the login that the device stores, and the choice to store it. */
+function forgetStoredLogin() {
   delete deviceStorage.apiKey
   delete deviceStorage.stays
+}
+
+// The device records when each API key was last signed out, and a tab remembers that record from when
+// it signed in. Unlike a message, this also reaches a tab that is discarded, or shows another site.
+// The record's name has a 16-bit checksum, which does not identify the API key.
+const signOutRecord = apiKey =>
+  'signed out ' + [...apiKey].reduce((sum, character) => (sum * 31 + character.codePointAt(0)) % 65521, 0)
+const lastSignOut = apiKey => deviceStorage[signOutRecord(apiKey)] ?? ''
+
+/** Reports whether another tab has signed out of this tab's login. */
+const isSignedOutElsewhere = () =>
+  !!tabStorage.apiKey && lastSignOut(tabStorage.apiKey) !== (tabStorage.lastSignOut ?? '')
+
+/** Keeps the current login for this tab. A new one ends any other that the device stores. */
+export function keepLogin() {
+  if (state.apiKey === tabStorage.apiKey) return
+  if (deviceStorage.stays === 'yes' && deviceStorage.apiKey !== state.apiKey) forgetStoredLogin()
+  tabStorage.apiKey = state.apiKey
+  tabStorage.lastSignOut = lastSignOut(state.apiKey)
+}
+
+if (isSignedOutElsewhere()) state.apiKey = tabStorage.apiKey = ''
+else if (state.apiKey) keepLogin() // a new tab starts with the device's
+for (const type of ['storage', 'pageshow', 'visibilitychange']) {
+  addEventListener(type, () => isSignedOutElsewhere() && leave())
+}
+
+/** Ends the login in every tab that has it. */
+function announceSignOut() {
+  forgetStoredLogin()
+  deviceStorage[signOutRecord(state.apiKey)] = String(Date.now())
+  tabStorage.apiKey = ''
+}
+
+/** Ends the login in this tab, and in those on other nodes that share it. */
+function leave() {
+  for (const [tab, targetOrigin] of linkedTabs) tab.postMessage({signedOut: state.apiKey}, {targetOrigin})
+  state.apiKey = tabStorage.apiKey = ''
+  window.opener = null // or the sign-in form would ask it for an API key
+  closeDialog()
+  document.body.classList.add('signed-out')
+  location.reload() // stops all requests
+  setTimeout(emit, 1000, 'unauthorized') // the user has declined the reload, to keep unsaved edits
+}
+
+/** Forgets the API key in every tab and, if it is an SSO session, ends it on the server. */
+export async function signOut() {
+  announceSignOut()
   try {
     if (state.apiKey.startsWith('cm_login_')) await send({method: 'DELETE', path: '/login'}, quiet)
   } catch ({status, detail}) {
@@ -62,7 +109,7 @@ export async function signOut() {
       alert(`You are signed out of this browser, but the session may stay valid until it expires: ${detail}`)
     }
   }
-  location.reload() // stops all authenticated requests
+  leave()
 }
 
 /** Fills box with a button for each SSO provider. */
@@ -126,10 +173,15 @@ export const originOf = ({address, apiPort}) =>
 // member. Nodes may run different versions, so this message must not change.
 const keyRequest = 'Which API key?'
 const isMember = (nodes, origin) => nodes.some(node => originOf(node) === origin)
+const linkedTabs = new Map() // the origin of each tab that has given or received the API key
 
 addEventListener('message', ({source, origin, data}) => {
   if (data === keyRequest && isMember(state.cluster.nodes, origin)) {
     source.postMessage({apiKey: state.apiKey}, {targetOrigin: origin})
+    linkedTabs.set(source, origin)
+  } else if (state.apiKey && data?.signedOut === state.apiKey) { // storage is per origin
+    announceSignOut()
+    leave()
   }
 })
 
@@ -138,7 +190,9 @@ function requestKeyFromOpener(onKey) {
   addEventListener('message', async ({source, origin, data}) => {
     if (source !== opener || !data?.apiKey || state.me.role) return
     const response = await fetch('api/v1/cluster', {headers: {'X-API-Key': data.apiKey}})
-    if (response.ok && isMember((await response.json()).nodes, origin)) onKey(data.apiKey)
+    if (!response.ok || !isMember((await response.json()).nodes, origin)) return
+    linkedTabs.set(source, origin)
+    onKey(data.apiKey)
   })
   opener.postMessage(keyRequest, '*')
 }

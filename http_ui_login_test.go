@@ -1,0 +1,86 @@
+//go:build integration
+
+// Tests of how long a login lasts in the web UI, and of what a browser keeps of it.
+
+package main
+
+import "testing"
+
+// waitSignInForm waits until the tab asks for an API key, and holds none.
+func (t *tab) waitSignInForm() {
+	t.tb.Helper()
+	t.waitFor(`document.activeElement.ariaLabel === 'API key' && !state.apiKey && !sessionStorage.apiKey`)
+}
+
+func (t *tab) signOut() {
+	t.tb.Helper()
+	t.call(t.session, "Page.bringToFront", nil)
+	t.click("account and help")
+	t.click("Sign out")
+	t.waitSignInForm()
+}
+
+// TestConsoleStaySignedIn checks that the device stores only the API key whose holder has chosen that.
+func TestConsoleStaySignedIn(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), consoleCluster(t)
+	n, visitor := c.nodes[0], c.putAPIKey("console-visitor", `{"role":"reader"}`)
+	c.waitKeyKnown(visitor, true)
+	p := b.openSignedIn(n, visitor, "")
+	p.allowErrors("401")
+	p.evalString(`delete localStorage.stays; emit('status')`)
+	p.click("Stay signed in")
+	wantAsked := func(actor string) {
+		t.Helper()
+		p.waitText(actor, "#who")
+		p.waitFor(`!JSON.stringify({...localStorage}).includes(state.apiKey) && !localStorage.apiKey`)
+		p.click("Stay signed in")
+		p.waitFor(`localStorage.apiKey === state.apiKey`)
+	}
+
+	// The next person uses the form once that login has ended, and the one after them a link.
+	c.deleteAPIKey("console-visitor")
+	p.waitFor(`emit('reload'), document.activeElement.ariaLabel === 'API key'`)
+	p.typeText(adminKey, false)
+	p.press("Enter")
+	wantAsked("ops@test admin")
+	p.evalString(`location.hash = ` + jsString("#key="+readerKey))
+	wantAsked("reader")
+}
+
+// TestConsoleSignOut checks that signing out ends that login in every tab, and no other login.
+func TestConsoleSignOut(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), consoleCluster(t)
+	n := c.nodes[0]
+	open := func(key string) *tab {
+		p := b.openSignedIn(n, key, "")
+		p.allowErrors("401") // a poll can start while the tab signs out
+		return p
+	}
+	other, away, second, first := open(readerKey), open(adminKey), open(adminKey), open(adminKey)
+	away.call(away.session, "Page.navigate", map[string]any{"url": "about:blank"})
+	away.waitFor(`location.href === 'about:blank'`)
+
+	// A tab on another node gets the login from its opener, as in an outage.
+	second.waitFor(`state.cluster.nodes.length === 3`)
+	second.evalString(`!!open(` + jsString(c.nodes[1].url) + `)`)
+	elsewhere := b.waitForTab(c.nodes[1])
+	elsewhere.allowErrors("401")
+	elsewhere.waitFor(`document.querySelector('#who').ariaLabel.startsWith('ops@test')`)
+
+	first.signOut()
+	second.waitSignInForm()
+	elsewhere.waitFor(`document.activeElement.ariaLabel === 'API key' && !sessionStorage.apiKey`)
+	away.evalString(`history.back()`)
+	away.waitSignInForm()
+	other.call(other.session, "Page.reload", nil)
+	other.waitText("reader", "#who")
+
+	// The same API key can sign in again.
+	first.typeText(adminKey, false)
+	first.press("Enter")
+	first.waitText("ops@test admin", "#who")
+	first.evalString(`window.isOld = true, location.reload()`)
+	first.waitFor(`!window.isOld && state.me.role === 'admin'`)
+}
