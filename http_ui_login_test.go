@@ -84,3 +84,25 @@ func TestConsoleSignOut(t *testing.T) {
 	first.evalString(`window.isOld = true, location.reload()`)
 	first.waitFor(`!window.isOld && state.me.role === 'admin'`)
 }
+
+// TestConsoleSearchText checks that a search stays out of the browser's history and storage, and that
+// Enter waits for its results.
+func TestConsoleSearchText(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	n.patch(t, "console-typed", `{"first":"swordfish-1","second":"swordfish-2"}`)
+	p := b.openSignedIn(n, adminKey, "")
+	p.evalString(`(realFetch => {
+		window.fetch = async (url, init) => { if (url.includes('find=')) await window.delay; return realFetch(url, init) }
+	})(fetch), 0`)
+	for text, key := range map[string]string{"swordfish-1": "first", "swordfish-2": "second"} {
+		p.evalString(`window.delay = new Promise(resolve => { window.respond = resolve }), 0`)
+		p.fill("Search settings by name, value or comment", text)
+		p.press("Enter")
+		p.evalString(`respond()`)
+		p.waitHash("#/console-typed/" + key)
+		p.evalString(`history.back()`)
+		p.waitText(text, "#main mark")
+	}
+	p.waitFor(`!JSON.stringify([navigation.entries().map(e => e.url), history.state, {...sessionStorage}, {...localStorage}]).includes('swordfish')`)
+}

@@ -95,7 +95,8 @@ func TestConsoleFields(t *testing.T) {
 		}
 	}
 
-	for _, view := range []string{"#/-/history/" + ns, "#/-/search/yonder", "#/" + ns + "/yonder"} {
+	p.evalString(`state.searchText = 'yonder'`)
+	for _, view := range []string{"#/-/history/" + ns, "#/-/search", "#/" + ns + "/yonder"} {
 		p.visit(view)
 		p.waitText("afterwards")
 		want("translated in "+view, `[...document.querySelectorAll('body *')]

@@ -4,7 +4,7 @@ import {compareHref} from './tables.js'
 import {copyLastRequest} from './api.js'
 import {state, hasSingleKeyShortcuts, href, go} from './state.js'
 import {splitName} from './services.js'
-import {$, query, lazy} from './dom.js'
+import {$, query, lazy, sleep} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
 
@@ -35,6 +35,16 @@ function moveRow(step) {
 function moveColumn(target, step) {
   const cells = [...target.closest('tr').querySelectorAll('[data-row]')]
   cells[cells.indexOf(target) + step]?.focus()
+}
+
+/** Runs action once the search in a field has its first result, or has ended, unless the user moves on. */
+async function afterSearch(field, action) {
+  const {value} = field
+  while (field === $('find') && ($('main').inert || query('#main .searching'))) {
+    await sleep(30)
+    if (document.activeElement !== field || field.value !== value) return
+  }
+  action()
 }
 
 function edit() {
@@ -108,9 +118,10 @@ function handlerOf({key, target, ctrlKey, metaKey, altKey}) {
   const isSearch = target.matches('#find, .filter')
   const isTyping = target.matches('input:not([type=checkbox]), textarea, select')
   const step = {ArrowDown: 1, ArrowUp: -1}[key], sideways = {ArrowRight: 1, ArrowLeft: -1}[key]
-  if (step && (isSearch || !isTyping && target.closest('#main tbody, .change'))) return () => moveRow(step)
+  if (step && isSearch) return () => afterSearch(target, () => moveRow(step))
+  if (step && !isTyping && target.closest('#main tbody, .change')) return () => moveRow(step)
   if (sideways && target.matches('[data-cell]')) return () => moveColumn(target, sideways)
-  if (key === 'Enter' && isSearch) return () => click('#main a[data-row]')
+  if (key === 'Enter' && isSearch) return () => afterSearch(target, () => click('#main a[data-row]'))
   return !isTyping && hasSingleKeyShortcuts() && Object.hasOwn(singleKeys, key) && singleKeys[key]
 }
 

@@ -37,8 +37,8 @@ function resultRow({namespace, key = '', value, comment}, words) {
 }
 
 /** @type {import('./router.js').View} */
-export async function searchView({args}, signal) {
-  const text = args.join('/'), words = text.toLowerCase().split(/\s+/).filter(Boolean)
+export async function searchView(route, signal) {
+  const words = state.searchText.toLowerCase().split(/\s+/).filter(Boolean)
   const namespaces = [...state.namespaces.values()]
   const results = !words.length ? [] : namespaces
     .filter(({path, description}) => words.every(word => `${path}\n${description}`.toLowerCase().includes(word)))
@@ -59,6 +59,7 @@ export async function searchView({args}, signal) {
     results.push(...body.items)
     searched += body.searched
     cursor = body.pagination.nextCursor
+    status.classList.toggle('searching', !!cursor && !results.length)
     table.show(results, emptyState('search', cursor ? 'Searching…' : 'Nothing matches',
       h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
     fill(status, cursor ? `${found()}. Searched ${number(searched)} of ${count(total(), 'setting')}…`
@@ -73,6 +74,7 @@ export async function searchView({args}, signal) {
           button('Continue search', loadBatch, {kind: 'small'}))
       }
     } catch (error) {
+      status.classList.remove('searching')
       if (!signal.aborted) {
         fill(status, `${found()}. Could not search ${count(total() - searched, 'setting')}: ${error.detail}`)
       }

@@ -6,7 +6,7 @@ import {awaitsUser} from './proposals.js'
 import {failureActions, failureConclusion, namespacesOf, causeLines} from './failures.js'
 import {failureTone, reasonLines} from './verdict.js'
 import {button, linkButton, firstFew, icon} from './components.js'
-import {state, on, describeRole, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
+import {state, on, emit, describeRole, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref} from './state.js'
 import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
@@ -123,10 +123,12 @@ let beforeSearch = href() // where Escape returns to
 const isSearching = () => location.hash.startsWith(viewHref('search'))
 
 function search() {
-  const target = viewHref('search', encodeURIComponent($('find').value))
-  if (isSearching()) return location.replace(target)
-  beforeSearch = location.hash || href()
-  go(target)
+  state.searchText = $('find').value
+  if (!isSearching()) {
+    beforeSearch = location.hash || href()
+    history.pushState(null, '', viewHref('search'))
+  }
+  emit('reload')
 }
 
 function leaveSearch(event) {
@@ -150,12 +152,11 @@ export function startShell() {
   on('undo', undo)
   on('deliver', deliverNow)
   on('route', () => {
-    const {view, args} = state.route
-    if (view !== 'search') {
+    if (state.route.view !== 'search') {
       $('find').value = ''
       $('find').blur()
     } else if (document.activeElement !== $('find')) {
-      $('find').value = args.join('/')
+      $('find').value = state.searchText
     }
   })
   on('namespaces', () => patch($('namespaces'), [...state.namespaces.keys()].map(value => h('option', value))))

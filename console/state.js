@@ -68,6 +68,7 @@ export const state = {
   rollouts: {known: true, items: [], lockedOut: [], rollbacks: [], settled: new Map()}, // GET /rollouts?brief
   instances: new Map(), // GET /programs?brief, by namespace
   namespaces: new Map(), // by name
+  searchText: '', // it may be a password, so it stays out of the URL and of storage
   /** @type {Route} */
   route: {view: '', ns: '', when: '', key: '', args: [], hash: ''},
 }
