@@ -8,14 +8,16 @@ import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
 import {stateBadge} from './verdict.js'
 import {loadNames, settingName} from './secrets.js'
+import {replaceHash} from './router.js'
 import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
-import {quiet, configPath, get, getAll, ifMissing, problem} from './api.js'
-import {button, badge, emptyState, filterField, pageHeader, revisionLink} from './components.js'
+import {quiet, configPath, get, getAll, getList, ifMissing, problem} from './api.js'
+import {button, badge, callout, emptyState, filterField, pageHeader, revisionLink, toast} from './components.js'
+import {parseTime} from './time.js'
 import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
 import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
   rollbackComment, isOverrideComment, isRollbackComment} from './services.js'
 import {ago, count, linkify, number} from './format.js'
-import {h, fill, query, renderList} from './dom.js'
+import {h, fill, patch, query, renderList} from './dom.js'
 
 const pageSize = 60 // revisions
 const maxInline = 4 // a revision with more settings collapses to one line
@@ -23,18 +25,37 @@ const maxExpanded = 1000
 
 /**
  * @typedef {object} Filters
- * @property {number} limit        of revisions
  * @property {boolean} isLastHour
  * @property {string} actor
  * @property {string} namespaces   patterns
- * @property {string} from         the first day as YYYY-MM-DD, or ''
+ * @property {string} from         the first day as YYYY-MM-DD, or ''; any other text is invalid
  * @property {string} to           the last day
  */
 
-/** @type {Map<string, Filters>} By reference, so that going back shows the same list. */
-const preferences = new Map()
+const maxFilterLength = 500 // a request must fit into a URL
+
+/** Returns the filters in the URL of a view. @returns {Filters} */
+function parseFilters({hash, when}) {
+  const params = new URLSearchParams(hash.split('?')[1]), isLastHour = params.has('last-hour')
+  const text = name => (params.get(name) ?? '').slice(0, maxFilterLength)
+  const day = name => when || isLastHour ? '' : text(name)
+  return {isLastHour, actor: text('actor'), namespaces: text('namespaces'), from: day('from'), to: day('to')}
+}
+
+/** Returns the URL of a view with other filters. */
+function filteredHref({hash}, {isLastHour, ...texts}) {
+  const params = Object.entries({...texts, 'last-hour': isLastHour && 'true'}).filter(([, value]) => value)
+  return [hash.split('?')[0], String(new URLSearchParams(params))].filter(Boolean).join('?')
+}
+
+/** @type {Map<string, number>} How many revisions to list, by URL, so that going back shows the same list. */
+const limits = new Map()
 
 const auditPath = ns => '/audit' + (ns && '/' + ns)
+
+const minDay = '2000-01-01', maxDay = '9998-12-31'
+const isValidDay = day =>
+  /^\d{4}-\d\d-\d\d$/.test(day) && day >= minDay && day <= maxDay && !!parseTime(day, new Date(9999, 0))
 
 /**
  * Returns the query that selects the events of a view. Days are in local time.
@@ -42,6 +63,11 @@ const auditPath = ns => '/audit' + (ns && '/' + ns)
  * @param {Filters} filters
  */
 function queryOf({when}, {isLastHour, actor, namespaces, from, to}) {
+  for (const [name, day] of [['first', from], ['last', to]]) {
+    if (!day || isValidDay(day)) continue
+    const detail = `The ${name} day is not a valid date. Check the day, and that the year has four digits`
+    throw problem({status: 400, detail})
+  }
   const start = from && new Date(from + 'T00:00'), end = to && new Date(to + 'T24:00'), now = new Date()
   if (start > now) throw problem({status: 400, detail: 'The first day is in the future'})
   if (start && end && start >= end) throw problem({status: 400, detail: 'The last day is before the first'})
@@ -171,8 +197,8 @@ async function foldReencryptions(changes, cache) {
 function filterControls({ns, when}, filters, onChange) {
   const draw = () => {
     lastHour.ariaPressed = String(filters.isLastHour)
-    from.value = filters.from
-    to.value = filters.to
+    from.value = isValidDay(filters.from) ? filters.from : ''
+    to.value = isValidDay(filters.to) ? filters.to : ''
   }
   const lastHour = button('Last hour', () => {
     Object.assign(filters, {isLastHour: !filters.isLastHour, from: '', to: ''})
@@ -184,17 +210,21 @@ function filterControls({ns, when}, filters, onChange) {
       filters[name] = input.value.trim()
       return onChange()
     })
-    // The text outlasts the view, which could not load if it overflowed the URL.
-    return Object.assign(input, {value: filters[name], maxLength: 500})
+    return Object.assign(input, {value: filters[name], maxLength: maxFilterLength})
   }
-  const day = (name, label) => h('input', {
-    type: 'date', min: '2000-01-01', max: '9998-12-31', 'aria-label': label,
-    oninput({target}) {
-      Object.assign(filters, {[name]: target.validity.valid ? target.value : '', isLastHour: false})
+  const day = (name, label) => {
+    // A field with an incomplete or impossible date has no value, so typing that causes no input event.
+    const update = ({target}) => {
+      const value = target.validity.badInput ? 'invalid' : target.value
+      if (value === filters[name]) return
+      Object.assign(filters, {[name]: value, isLastHour: false})
       lastHour.ariaPressed = 'false'
       return onChange()
-    },
-  })
+    }
+    return h('input', {
+      type: 'date', min: minDay, max: maxDay, 'aria-label': label, oninput: update, onkeyup: update, onblur: update,
+    })
+  }
   const from = day('from', 'From'), to = day('to', 'To')
   draw()
   return [
@@ -205,23 +235,27 @@ function filterControls({ns, when}, filters, onChange) {
 
 /** Downloads every event that matches a query, as "confman log -json" prints them. */
 async function download(ns, query) {
-  const events = await getAll(auditPath(ns), query, {}).catch(ifMissing([]))
-  downloadFile(`${ns || 'confman'}-history.jsonl`, events.map(event => JSON.stringify(event) + '\n'))
+  const {items, trimmed} = await getList(auditPath(ns), query, {}).catch(ifMissing({items: []}))
+  downloadFile(`${ns || 'confman'}-history.jsonl`, items.map(event => JSON.stringify(event) + '\n'))
+  if (trimmed) toast('The file may lack changes. ', describeTrimmed(trimmed))
 }
 
 /** @type {import('./router.js').View} */
 export async function historyView(route, signal) {
   const {ns} = route, ref = refOf(route)
   if (ns && !canRead(ns)) return noAccess(ns)
-  if (!preferences.has(ref)) {
-    preferences.set(ref, {limit: pageSize, isLastHour: false, actor: '', namespaces: '', from: '', to: ''})
-  }
-  const filters = preferences.get(ref), list = h('div'), empty = h('div', {role: 'status'})
+  const filters = parseFilters(route), currentLimit = () => limits.get(filteredHref(route, filters)) ?? pageSize
+  if (ns) filters.namespaces = ''
+  const list = h('div'), warning = h('div', {role: 'status'}), empty = h('div', {role: 'status'})
   const verdicts = {}, largeChanges = {}, laterChanges = new Map(), openFolds = new Set()
   let rows = [], nameOf
+  let listed // the URL with the filters that rows match
   let redactions = 0 // a redaction invalidates the values of expanded changes
 
-  const older = button('Load older changes', () => { filters.limit += pageSize; return reload() }, {kind: 'quiet more'})
+  const older = button('Load older changes', () => {
+    limits.set(filteredHref(route, filters), currentLimit() + pageSize)
+    return reload()
+  }, {kind: 'quiet more'})
   const revertOf = change => !change.isSuperseded && state.reverts.find(({revision}) => revision === change.revision)
   const signatureOf = change => [
     change.revision, change.undoneIn, !!revertOf(change), redactions,
@@ -238,14 +272,18 @@ export async function historyView(route, signal) {
   const draw = () => renderList(list, rows, row => JSON.stringify(row.changes.map(signatureOf)),
     row => row.changes.length > 1 ? foldItem(row, item, nameOf, openFolds) : item(row.changes[0]))
 
-  async function load() {
-    const wanted = {...filters}, query = queryOf(route, wanted)
-    const {changes, hasOlder, trimmed} = await loadChanges(ns, query, wanted.limit, signal)
+  /** @param {Filters} wanted */
+  async function load(wanted) {
+    const query = queryOf(route, wanted)
+    const {changes, hasOlder, trimmed} = await loadChanges(ns, query, currentLimit(), signal)
     const hidesLater = query.by || query.until
     await markUndone(hidesLater ? await withLaterChanges(changes, laterChanges, signal) : changes, verdicts)
     const folded = await foldReencryptions(changes, largeChanges)
     if (folded.some(row => row.events.some(changesRecipients))) nameOf = await loadNames(signal)
-    if (trimmed && !hasOlder) {
+    listed = filteredHref(route, wanted)
+    const isCut = trimmed && changes.length > 0 && (wanted.isLastHour || wanted.from || wanted.to)
+    patch(warning, isCut && callout('warning', 'Changes of this period may be missing. ', describeTrimmed(trimmed)))
+    if (trimmed && !hasOlder && !isCut) {
       return show(folded, false, emptyState('clock', 'Changes may be missing', h('p', describeTrimmed(trimmed))))
     }
     const period = wanted.isLastHour ? 'the last hour' : wanted.from || wanted.to ? 'that period' : 'the audit log'
@@ -260,9 +298,24 @@ export async function historyView(route, signal) {
     draw()
   }
 
-  function showBadFilter(error) { // keep the controls, so that the user can correct it
-    if (![400, 410].includes(error.status)) throw error
-    show([], false, emptyState('alert', 'Cannot list these changes', h('p', error.detail)))
+  /** After an error, this keeps the controls, and the rows only if they match the filters. */
+  async function refresh() {
+    const wanted = {...filters}
+    try {
+      await load(wanted)
+    } catch (error) {
+      const isRefused = [400, 410].includes(error.status)
+      if (error.status === undefined || !isRefused && listed === filteredHref(route, wanted)) throw error
+      listed = undefined
+      fill(warning)
+      show([], false, emptyState('alert', 'Cannot list these changes', h('p', error.detail),
+        !isRefused && button('Try again', () => reload())))
+    }
+  }
+
+  function applyFilters() {
+    replaceHash(filteredHref(route, filters))
+    return reload()
   }
 
   on('changes', events => {
@@ -273,19 +326,19 @@ export async function historyView(route, signal) {
   on('reverts', draw, signal)
   const travel = ns && !route.when && timeline(ns, null, signal)
   const [reload] = await Promise.all([
-    loadLive(signal, event => !ns || event.namespace === ns, () => load().catch(showBadFilter)), travel?.ready,
+    loadLive(signal, event => !ns || event.namespace === ns, refresh), travel?.ready,
   ])
 
   const header = ns ? h('div', namespaceHeader(route))
     : pageHeader({title: 'History', description: 'Every change, newest first.'})
-  const toolbar = h('div.toolbar.history-filters', filterControls(route, filters, reload), h('span.grow'),
+  const toolbar = h('div.toolbar.history-filters', filterControls(route, filters, applyFilters), h('span.grow'),
     button('Download', async () => download(ns, queryOf(route, filters)),
       {'aria-label': 'Download as JSON lines', title: 'All matching changes with their values, as JSON lines'}))
   const cutoff = route.when && h('p.muted', `Changes up to @${route.when}. `,
     h('a', {href: viewHref('history', ns)}, 'Show the whole history'))
   return {
     title: ['History', ref].filter(Boolean).join(' of '),
-    content: [header, travel?.element, cutoff, toolbar, h('div.card', list, empty, older)],
+    content: [header, travel?.element, cutoff, toolbar, warning, h('div.card', list, empty, older)],
   }
 }
 

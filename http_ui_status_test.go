@@ -1,0 +1,71 @@
+//go:build integration
+
+// Tests that the web UI claims no more than it knows, and shows what the server has found.
+
+package main
+
+import "testing"
+
+// recordDownloads makes the page keep its last download in window.file.
+func (t *tab) recordDownloads() {
+	t.tb.Helper()
+	t.evalString(`(create => { URL.createObjectURL = blob => create(window.file = blob) })(URL.createObjectURL)`)
+}
+
+// TestConsoleHistoryFilters checks that the history and its download match the filters on the screen.
+func TestConsoleHistoryFilters(t *testing.T) {
+	t.Parallel()
+	p := openBrowser(t).openSignedIn(startTrimmed(t), adminKey, "#/-/history")
+	p.recordDownloads()
+	const hasRows = `!!query('.change')`
+	wantRefused := func() {
+		t.Helper()
+		p.waitText("not a valid date", "#main .card")
+		p.evalString(`fill($('toast'))`)
+		p.click("Download as JSON lines")
+		p.waitText("not a valid date", "#toast")
+		p.waitFor(`!window.file && !` + hasRows)
+	}
+	p.choose("From", "0026-01-05")
+	wantRefused()
+	p.choose("From", "")
+	p.waitFor(hasRows)
+
+	// A field that holds an impossible date has no value, so the browser reports no input.
+	p.evalString(control("To") + ".focus()")
+	p.press("0", "2", "3", "1", "2", "0", "2", "6")
+	wantRefused()
+	p.checkView("invalid date")
+	p.click("Last hour")
+	p.waitFor(hasRows)
+
+	// Retention has cut this period, however many rows it has.
+	p.choose("From", "2020-01-01")
+	p.waitText("Retention", "#main .callout")
+	p.click("Download as JSON lines")
+	p.waitText("Retention", "#toast")
+	p.checkView("period cut by retention")
+
+	// The URL has the filters, and a link without them has none.
+	const namespaces, onlyYoung = "Namespaces, such as *-prod", `[...document.querySelectorAll('.change .chip')].map(e => e.innerText).join() === 'young'`
+	p.fill(namespaces, "you*")
+	p.fill("Filter by actor", "ops@")
+	p.waitFor(onlyYoung)
+	p.evalString(`window.isOld = true, location.reload()`)
+	p.waitFor(`!window.isOld && ` + onlyYoung + ` && ` + control("From") + `.value === '2020-01-01' && ` + control("Filter by actor") + `.value === 'ops@'`)
+	p.click("History")
+	p.waitText("busy", ".change")
+	p.visit("#/-/history/young?to=2026-02-31")
+	p.waitText("not a valid date", "#main .card")
+
+	// The rows of the previous filter do not outlast a request that fails.
+	p.visit("#/-/history")
+	p.evalString(`(realFetch => {
+		window.fetch = (url, init) => url.includes('by=') && !window.isBack ? Promise.reject(new TypeError()) : realFetch(url, init)
+	})(fetch), 0`)
+	p.fill("Filter by actor", "ops")
+	p.waitFor(`!` + hasRows)
+	p.evalString(`window.isBack = true`)
+	p.click("Try again")
+	p.waitFor(hasRows)
+}
