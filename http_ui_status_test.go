@@ -69,3 +69,67 @@ func TestConsoleHistoryFilters(t *testing.T) {
 	p.click("Try again")
 	p.waitFor(hasRows)
 }
+
+// TestConsoleFailureEnds checks that the message about a failed change ends once every instance runs it.
+func TestConsoleFailureEnds(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated, because every page shows a failure
+	old := n.put(t, "shop", "LEVEL", "1").Revision
+	instance := programReport{ID: "a", Name: "api@a", State: stateRunning, Revision: old, Seen: old}
+	report := keepReporting(t, n, readerKey, "shop", instance)
+	n.put(t, "billing", "LEVEL", "1")
+	script := `test "$LEVEL" = 1 || test -n "$FIX" || exit 3; exec sleep 600`
+	s := newShell(t, readerKey, n)
+	for range 2 {
+		s.startService("-rolling", "-healthy", "1s", "billing", "--", "sh", "-c", script)
+	}
+	n.waitForRollout(t, "billing", rolloutComplete, 2)
+
+	p := b.openSignedIn(n, adminKey, "")
+	save := func(ns string) {
+		t.Helper()
+		p.visit("#/" + ns + "/LEVEL")
+		p.fill("Value", "2")
+		p.review()
+		p.waitText("Used by", "#impact")
+		p.confirm()
+	}
+	save("shop")
+	instance.State, instance.Seen = stateFailed, n.get(t, "shop", "LEVEL").Revision
+	report(instance)
+	p.waitText("of shop failed", "#outcomes")
+	save("billing")
+	p.waitText("of billing failed", "#outcomes")
+
+	instance.State, instance.Revision = stateRunning, instance.Seen
+	report(instance)
+	p.pollUntil(`!$('outcomes').innerText.includes('shop')`)
+	p.waitText("of billing failed", "#outcomes")
+	n.put(t, "billing", "FIX", "1")
+	p.pollUntil(`!$('outcomes').innerText`)
+}
+
+// TestConsoleUnknownStatus checks the pages of applications and nodes without a quorum, and without a node.
+func TestConsoleUnknownStatus(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startCluster(t, 3)
+	leader, followers := c.roles()
+	n := followers[0]
+	n.put(t, "shop", "a", "1")
+	p := b.openSignedIn(n, adminKey, "#/-/applications/shop")
+	p.allowErrors("504", "ERR_", "Failed to load")
+	p.waitText("No applications are reporting", ".empty")
+	leader.kill()
+	followers[1].kill()
+	p.waitText("unknown", ".empty")
+	p.waitGone("No applications are reporting")
+	p.checkView("applications without a quorum")
+
+	p.click("Cluster")
+	p.waitText("1 of 3", ".stats")
+	n.kill()
+	p.waitText("not responding", "#verdict")
+	p.waitFor(`!/\d of \d/.test(query('.stats').innerText) && /unknown/.test(query('.stats').innerText) && !query('#main .dot.success')`)
+	p.waitGone("No quorum")
+	p.checkView("cluster without its node")
+}

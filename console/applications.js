@@ -168,7 +168,9 @@ export async function applicationsView(route, signal) {
     h('p', 'An instance appears here while ', mono('confman run'), ' or ', mono('confman sync'),
       ' follows this namespace.'),
     codeBlock(runCommand(ns)), h('p.hint', runHint)))
-  let instances = {items: [], groups: [], lockedOut: [], rollbacks: [], known: true}
+  const unknown = h('div.card', emptyState('alert', 'The applications are unknown',
+    h('p', 'Instances may be running, but part of the cluster is not responding.')))
+  let instances = {items: [], groups: [], lockedOut: [], rollbacks: [], known: true, unreadNodes: null}
   let view // what the cards show, apart from their groups
 
   async function load() {
@@ -219,7 +221,8 @@ export async function applicationsView(route, signal) {
     const present = [shown.length > 0 && groupsPart, shownRest.length > 0 && othersPart].filter(Boolean)
     const hasOnlyCalmGroups = isCrowded && conditionOf(groups[0]).isCalm
     if (hasOnlyCalmGroups && rest[0]?.state === 'failed') present.reverse()
-    if (!present.length) present.push(filter.value ? noMatch : empty)
+    const isListComplete = known !== false && !instances.unreadNodes && !state.health.isSilent
+    if (!present.length) present.push(filter.value ? noMatch : isListComplete ? empty : unknown)
     renderList(parts, present, part => part, part => part)
     toolbar.hidden = groups.length + rest.length <= maxOpenCards && !filter.value
   }

@@ -66,9 +66,9 @@ function nodeRow(node, newest) {
   const isUp = isReachable(node), behind = newest - node.revision
   const problems = [...node.problems ?? (isUp ? [] : ['unreachable']), ...node.warnings ?? []]
   const role = node.role === 'nonvoter' ? 'replica' : node.role
+  const {isSilent} = state.health, tone = !isUp ? 'danger' : problems.length ? 'warning' : 'success'
   return h('tr', {id: 'node-' + node.id},
-    h('th', {scope: 'row'}, h('i.dot', {class: !isUp ? 'danger' : problems.length ? 'warning' : 'success'}),
-      mono(node.id),
+    h('th', {scope: 'row'}, !isSilent && h('i.dot', {class: tone}), mono(node.id),
       h('p.hint', `${node.address}:${node.apiPort}`, node.id === state.health.node && ' (this node)')),
     recordCell('Role', isUp ? badge(role, role === 'leader' && 'info') : '–'),
     recordCell('Revision', isUp ? number(node.revision) : '–'),
@@ -77,8 +77,9 @@ function nodeRow(node, newest) {
     recordCell('Version', node.version || '–'),
     recordCell('Disk free', node.diskFreeBytes < 0 ? '–' : (node.diskFreeBytes / 1e9).toFixed(0) + ' GB'),
     recordCell('Daily backup', node.backupTime ? ago(node.backupTime) : isUp ? h('span.muted', 'none') : '–'),
-    recordCell('Problem',
-      problems.length ? problems.map(problem => badge(problem, isUp ? 'warning' : 'danger')) : h('span.muted', 'none')))
+    recordCell('Problem', isSilent ? h('span.muted', 'unknown')
+      : problems.length ? problems.map(problem => badge(problem, isUp ? 'warning' : 'danger'))
+      : h('span.muted', 'none')))
 }
 
 /** @type {import('./router.js').View} */
@@ -88,7 +89,7 @@ export async function clusterView(route, signal) {
   function draw() {
     const {nodes, leaderId, term} = state.cluster, {tone, title, detail} = assess()
     const newest = Math.max(0, ...nodes.filter(isReachable).map(node => node.revision))
-    const stat = (label, value) => h('div.card', h('dt', label), h('dd', value))
+    const stat = (label, value) => h('div.card', h('dt', label), h('dd', state.health.isSilent ? 'unknown' : value))
     patch(verdict, h('div.callout.verdict', {class: tone}, icon(tone === 'success' ? 'check' : 'alert'),
       h('div', h('h2', title), h('p', detail))))
     patch(stats, stat('Nodes up', `${nodes.filter(isReachable).length} of ${nodes.length}`),

@@ -4,12 +4,12 @@ import {pollFailures, failuresIn, restorableLayers, restoreOffer} from './failur
 import {plainReason} from './verdict.js'
 import {loadInstances, listNames, layerOf, isMemberOf, isRolling, outside} from './programs.js'
 import {tally, isAwaited} from './rollout.js'
-import {isConfigEvent} from './store.js'
+import {isConfigEvent, ignoreOutage} from './store.js'
 import {button, changeLink, toast, lastingToast, toastDuration} from './components.js'
 import {state, on, emit, canEdit} from './state.js'
 import {isRollbackComment} from './services.js'
 import {count} from './format.js'
-import {$, h, fill, patch, sleep} from './dom.js'
+import {$, h, fill, patch, sleep, coalesce} from './dom.js'
 
 /**
  * @typedef {object} SavedChange
@@ -38,6 +38,7 @@ function describeReports(failed, gone) {
 /**
  * Combines the leader's verdicts with the reports of other instances. A failure in the result has
  * goodAt, the revision of the last good settings, only if those are known and precede the change.
+ * hasPassed is true if every instance reports that it runs the change.
  * @param {SavedChange} change
  */
 function assess({ns, revision, before}, now) {
@@ -102,7 +103,11 @@ function assess({ns, revision, before}, now) {
       mayRecover: !others.failed.length,
     }
   }
-  return {progress, gone, failure, isInProgress}
+  // An instance that has stopped reporting proves nothing.
+  const isWitnessed = !vanished.length && (now.groups.length > 0 || now.items.some(isAwaited))
+  const hasPassed = isWitnessed && !failure && !isInProgress && !now.replacedIn && !now.rolledBackIn &&
+    now.groups.every(group => outcomeOf(group) === 'passed')
+  return {progress, gone, failure, isInProgress, hasPassed}
 }
 
 /**
@@ -121,7 +126,8 @@ function recoveryOffer({ns, revision, keys, isDelivery}, goodAt) {
 
 /**
  * Tells the author that a change has failed. If it is still stored, the message lasts only until one of
- * its keys changes again, or its namespace is rolled back. Someone else's rollback gets a new message.
+ * its keys changes again, its namespace is rolled back, or it passes after all. Someone else's rollback
+ * gets a new message.
  * @param {SavedChange} change
  */
 async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn = null) {
@@ -149,6 +155,15 @@ async function announce(change, {reason, rolledBackIn, goodAt}, replacedIn = nul
     const rollback = remedies.find(isRollbackByOther)
     if (rollback) announce(change, {reason, goodAt, rolledBackIn: rollback.revision})
   }, shown.signal)
+  const checkAgain = coalesce(async () => {
+    const now = await loadInstances(ns, revision).catch(ignoreOutage)
+    if (!now?.known || !element.isConnected) return
+    const {hasPassed, progress} = assess(change, now)
+    if (!hasPassed) return
+    element.remove()
+    if (newest === revision) toast(change.summary, '. ', progress)
+  }, 1000)
+  if (!replacedIn) on('failures', checkAgain, shown.signal)
   try {
     await pollFailures() // an earlier poll may have a verdict from before the failure
   } finally {

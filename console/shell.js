@@ -75,7 +75,7 @@ function notReadyNotice() {
   const isBehindTLSProxy = plainHttp && location.protocol === 'https:'
   const alternatives = isSilent && !isBehindTLSProxy ? nodes.filter(other => other.id !== node && isReachable(other))
     : []
-  const title = h('b', quorum().isLost ? 'No quorum. ' : 'Not ready. ')
+  const title = h('b', !isSilent && quorum().isLost ? 'No quorum. ' : 'Not ready. ')
   const link = other =>
     h('a.button.small', {href: `${originOf(other)}/${location.hash}`, target: '_blank', rel: 'opener'},
       'Open ' + other.id)
