@@ -4,7 +4,10 @@
 
 package main
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 // recordDownloads makes the page keep its last download in window.file.
 func (t *tab) recordDownloads() {
@@ -132,4 +135,62 @@ func TestConsoleUnknownStatus(t *testing.T) {
 	p.waitFor(`!/\d of \d/.test(query('.stats').innerText) && /unknown/.test(query('.stats').innerText) && !query('#main .dot.success')`)
 	p.waitGone("No quorum")
 	p.checkView("cluster without its node")
+}
+
+// TestConsoleFindings checks that the pages about secrets, exports and API keys leave out nothing that
+// the server knows.
+func TestConsoleFindings(t *testing.T) {
+	t.Parallel()
+	b, c := openBrowser(t), startCluster(t, 1) // isolated, because the home page counts all passwords
+	n := c.nodes[0]
+	n.patch(t, "shop", `{"DB_PASSWORD":"Xk29fjq0s8Lm","NODE_OPTIONS":"-r x","HOST":"db","URL":"http://${HOST}/","größe":"${HOST}"}`)
+	n.patch(t, "billing", `{"SMTP_PASSWORD":"Pq81mzn4t7Rw"}`)
+	n.patch(t, "wiki", `{"TITLE":"Wiki"}`)
+	newShell(t, c.putAPIKey("ana", `{"role":"reader"}`), n).mustRun("get", "shop", "HOST")
+	newShell(t, c.putAPIKey("bo", `{"role":"reader"}`), n).mustRun("get", "wiki")
+	c.putAPIKey("wildcard", `{"role":"admin","namespaces":["*"]}`)
+	c.putAPIKey("zoe", `{"role":"admin"}`)
+
+	p := b.openSignedIn(n, adminKey, "")
+	p.waitText("2 plaintext passwords", "#attention")
+	p.checkView("home with passwords")
+	p.click("2 plaintext passwords")
+	p.waitText("SMTP_PASSWORD", "#passwords tbody")
+	p.checkView("all passwords")
+	p.visit("#/-/sharing/shop")
+	p.waitText("DB_PASSWORD", "#passwords tbody")
+	p.checkView("sharing with a password")
+
+	// Revoke names the passwords in the namespaces that were read, and its lists outlast the confirmation.
+	p.visit("#/-/access")
+	p.click("Revoke ana")
+	p.waitText("shop/DB_PASSWORD", "#checklist")
+	p.waitFor(`!$('checklist').innerText.includes('billing')`)
+	p.closeDialog()
+	p.click("Revoke bo")
+	p.waitText("Nothing", "#checklist")
+	p.click("Revoke")
+	p.waitText("Revoked API key bo", "#dialog")
+	p.press("Enter", "Ctrl+Enter")
+	p.waitText("wiki", "#reads")
+	p.closeDialog()
+
+	const rowOf = `[...document.querySelectorAll('tbody tr')].find(row => row.innerText.startsWith(%q)).cells[2].innerText`
+	p.waitFor(fmt.Sprintf(rowOf+` !== `+rowOf, "wildcard", "zoe"))
+	p.click("Edit wildcard")
+	p.choose("Scope", "all")
+	p.click("Review")
+	p.waitFor(`(([before, after]) => before.innerText !== after.innerText)(document.querySelectorAll('#dialog section h3 + p'))`)
+	p.closeDialog()
+
+	// The API key is shown only once, so the keys that created it do not also close it.
+	p.click("New API key")
+	p.fill("API key name", "cy")
+	p.fill("Allowed namespaces", "wiki")
+	p.press("Enter")
+	p.waitText("Create API key", "#dialog")
+	p.press("Enter")
+	p.waitText("Copy it now", "#dialog")
+	p.press("Enter", "Ctrl+Enter")
+	p.waitText("Copy it now", "#dialog")
 }

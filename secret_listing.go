@@ -141,7 +141,7 @@ func (p *secretsPage) addNamespace(ns string) bool {
 		}
 		p.examined++
 	}
-	p.extras.addNote(codePlaintextPassword, passwords, fmt.Sprintf(
+	p.extras.addNoteIn(ns, codePlaintextPassword, passwords, fmt.Sprintf(
 		`%s has plaintext that looks like a password: %s; store a new value with "confman set %[1]s -secret KEY"`, ns, joinFirst(passwords, 20)))
 	return p.next == ""
 }

@@ -5,7 +5,7 @@ import {review} from './review.js'
 import {loadLive} from './store.js'
 import {getList} from './api.js'
 import {button, badge, callout, codeBlock, emptyState, field, filterField, matcher, pagedTable, pageHeader,
-  recordCell, openDialog, cancelButton, submitButton, showError} from './components.js'
+  recordCell, openDialog, closeDialog, cancelButton, submitButton, showError} from './components.js'
 import {state, grantsOf, isUnrestrictedAdmin, roles} from './state.js'
 import {matchesPattern, patternsOverlap, namesNamespace} from './services.js'
 import {ago, count, longDate, mono, number, runCommand, runHint, shellWord} from './format.js'
@@ -22,22 +22,24 @@ export function describeAccess(access) {
   const phrases = {admin: 'Read-write access to ', approver: 'Proposes and approves in ', proposer: 'Proposes in '}
   return grantsOf(access).map(({role, namespaces}) =>
     h('p', phrases[role] ?? 'Read access to ',
-      isEverywhere(namespaces) ? 'all namespaces' : mono(namespaces.join(', ')),
-      role === 'app' && ', and rolls back a change that fails'))
+      namespaces ? mono(namespaces.join(', ')) : 'all namespaces',
+      role === 'app' && ', and rolls back a change that fails',
+      role === 'admin' && isEverywhere(namespaces) &&
+        `, ${namespaces ? 'but does not manage' : 'and manages'} API keys, sharing rules and the cluster`))
 }
 
 /** Lists the namespaces of an API key's role, and then those of its other grants. */
 function describeNamespaces(key) {
-  const list = patterns => isEverywhere(patterns) ? 'all' : mono(patterns.join(', '))
+  const list = patterns => patterns ? mono(patterns.join(', ')) : 'all (unrestricted)'
   const others = ['approves', 'proposes', 'reads'].filter(grant => key[grant])
   return [h('p', list(key.namespaces)), others.map(grant => h('p', h('span.muted', grant), ' ', list(key[grant])))]
 }
 
 const isEverywhere = patterns => !patterns || patterns.includes('*')
 
-/** Ranks an API key by its highest role, and then by whether that applies everywhere. */
-const powerOf = key =>
-  Math.max(...grantsOf(key).map(({role, namespaces}) => 2 * roles.indexOf(role) + Number(isEverywhere(namespaces))), 0)
+/** Ranks an API key by its highest role, and then by whether that is unrestricted, or applies everywhere. */
+const powerOf = key => Math.max(0, ...grantsOf(key).map(({role, namespaces}) =>
+  3 * roles.indexOf(role) + Number(!namespaces) + Number(isEverywhere(namespaces))))
 
 const searchable = key => [
   key.name, key.principal, key.issuer, key.through, grantsOf(key).map(({role, namespaces}) => [role, namespaces]),
@@ -48,7 +50,7 @@ const listKeys = (query, signal) => getList('/keys', query, {signal, headers: {'
 /** @type {import('./router.js').View} */
 export async function accessView(route, signal) {
   if (!isUnrestrictedAdmin()) {
-    const content = emptyState('lock', 'Managing API keys requires the admin role on all namespaces',
+    const content = emptyState('lock', 'Managing API keys requires an unrestricted admin',
       describeAccess(state.me))
     return {title: 'Access', content}
   }
@@ -184,7 +186,7 @@ function editKey(key, notice) {
     ['reader', 'reader (read-only)'], ['app', 'app (read-only, but rolls back a change that fails)'],
     ['admin', 'admin (read-write)'],
   ], key?.role ?? 'reader')
-  const scope = selectOf([['some', 'Some namespaces'], ['all', 'All namespaces, including future ones']],
+  const scope = selectOf([['some', 'Some namespaces'], ['all', 'All namespaces (unrestricted)']],
     key && !key.namespaces ? 'all' : 'some')
   const namespaces = patternsInput(key?.namespaces, 'shop-dev, billing-*')
   const reads = patternsInput(key?.reads, 'optional')
@@ -280,7 +282,8 @@ function shareCommand(patterns, name) {
  * response was.
  */
 function showNewKey(issued) {
-  const title = 'API key created', actions = submitButton('Done')
+  // Done is neither focused nor a submit button, so that a repeated Enter does not lose the API key.
+  const title = 'API key created', actions = button('Done', closeDialog, {kind: 'primary'})
   if (!issued?.key) {
     return openDialog({
       title, actions, body: h('p', 'The API key was created, but the response was lost. Revoke it and create another.'),
@@ -303,7 +306,8 @@ function showNewKey(issued) {
   openDialog({
     title, actions, isWide: true,
     body: [
-      h('section.stack', step('Copy it now. It will not be shown again.', issued.key, 'API key')),
+      h('section.stack', {tabindex: -1, 'data-autofocus': true},
+        step('Copy it now. It will not be shown again.', issued.key, 'API key')),
       issued.role !== 'app' && h('section.stack', h('h3', 'For a person'),
         step('Send them this link to paste into the sign-in form. If opened, it stays in the browser’s history.',
           `${url}#key=${issued.key}`, 'sign-in link'),

@@ -3,9 +3,9 @@
 import {followLink} from './tables.js'
 import {namespacesOf, pollFailures} from './failures.js'
 import {statusLink} from './status.js'
-import {countSecretsAtRisk, ignoreOutage} from './store.js'
+import {countFindings, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
-import {button, linkButton, codeBlock, emptyState, field, filterField, icon, matcher, pagedTable,
+import {button, linkButton, codeBlock, emptyState, field, filterField, matcher, pagedTable,
   pageHeader} from './components.js'
 import {setImportDraft} from './changeset.js'
 import {state, on, isAdmin, canEditSome, canWrite, href, viewHref, go} from './state.js'
@@ -30,13 +30,15 @@ export async function homeView(route, signal) {
       button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'}),
     ],
   })
-  const attention = h('span', {id: 'attention', role: 'status'})
+  const attention = h('span.row', {id: 'attention', role: 'status'})
   const list = h('div.page', h('div.toolbar', filter, total, h('span.grow'), attention), table.element, system)
   const drawAttention = coalesce(async () => {
     if (signal.aborted) return
-    const atRisk = await countSecretsAtRisk()
-    patch(attention, atRisk > 0 && h('a.button.danger', {href: viewHref('secrets')}, icon('lock'),
-      count(atRisk, 'secret needs attention', 'secrets need attention')))
+    const {atRisk, passwords} = await countFindings()
+    patch(attention,
+      atRisk > 0 && linkButton(count(atRisk, 'secret needs attention', 'secrets need attention'), viewHref('secrets'),
+        {kind: 'danger', icon: 'lock'}),
+      passwords > 0 && linkButton(count(passwords, 'plaintext password'), viewHref('secrets'), {icon: 'alert'}))
   }, 3000)
   on('route changes reset status', () => drawAttention().catch(ignoreOutage), signal) // status retries
 

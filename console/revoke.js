@@ -4,9 +4,10 @@ import {readersList} from './readers.js'
 import {review} from './review.js'
 import {listNames, withDistinctNames} from './programs.js'
 import {sharingRulesIn} from './secrets.js'
+import {loadSecretReport} from './store.js'
 import {getAll, getEntries, getList} from './api.js'
-import {callout, codeBlock, openDialog, submitButton} from './components.js'
-import {state, proposalHref, viewHref} from './state.js'
+import {button, callout, codeBlock, openDialog, closeDialog} from './components.js'
+import {state, covers, grantsOf, proposalHref, viewHref} from './state.js'
 import {isReencryption, isSealed, namesNamespace, readLabel} from './services.js'
 import {count, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
@@ -40,12 +41,28 @@ async function instanceSteps(principal) {
   ]
 }
 
-/** Renders the steps for the current secrets that the holder of an API key wrote. See cli_key.go. */
-async function secretSteps({principal, through, issuer, claims}) {
-  const secrets = await getAll('/secrets', {limit: 10000})
-  if (!secrets.length) return []
+/** Reports whether a record of reads may be incomplete. */
+const hasGaps = reads => !!(reads.hasFailed || reads.unreadNodes || reads.droppedBefore || reads.recordedSince)
+
+/** Returns a function that reports whether an API key may have read a namespace. reads is its record. */
+function mayHaveRead(key, reads) {
+  const canRead = ns => !!key.through || grantsOf(key).some(grant => covers(grant, ns))
+  return ns => reads.items.some(({namespace}) => namespace === ns) || hasGaps(reads) && canRead(ns)
+}
+
+/**
+ * Renders the steps for the current secrets that the holder of an API key wrote, as in cli_key.go, and
+ * for the plaintext passwords that they wrote or read.
+ */
+async function secretSteps(revoked, reads) {
+  const {principal, through, issuer, claims} = revoked
+  const report = await loadSecretReport({}, {quiet: true})
+  const {secrets = [], plaintext = []} = Object.groupBy(report.items,
+    ({findings}) => findings?.some(({code}) => code === 'plaintext') ? 'plaintext' : 'secrets')
+  const passwords = [...plaintext, ...report.passwords]
+  if (!secrets.length && !passwords.length) return []
   const pathOf = ({namespace, key}) => `${namespace}/${key}`
-  const written = new Set(), redacted = new Set()
+  const written = new Set(), redacted = new Set(), typed = new Set()
   let isTrimmed = false
   for (const by of through ? [principal, `${issuer}/${claims?.sub}`] : [principal]) {
     const {items, trimmed} = await getList('/audit', {by})
@@ -53,6 +70,7 @@ async function secretSteps({principal, through, issuer, claims}) {
     for (const event of items.filter(({actor}) => actor.toLowerCase() === by.toLowerCase())) {
       const {oldValue, newValue} = event
       if (event.redacted?.newValue) redacted.add(pathOf(event))
+      if (newValue !== null && !isSealed(newValue)) typed.add(pathOf(event))
       if (!isSealed(newValue) || isReencryption(oldValue, newValue)) continue
       const label = readLabel(newValue)
       if (label && label.ns !== event.namespace) continue
@@ -61,19 +79,26 @@ async function secretSteps({principal, through, issuer, claims}) {
     }
   }
   const isWritten = secret => written.has(secret.setAt ?? pathOf(secret))
+  const isRead = mayHaveRead(revoked, reads)
+  const isKnown = password => isRead(password.namespace) || typed.has(pathOf(password))
   const step = (text, list) => list.length > 0 && h('li', h('p', text, mono(list.join(', ')), '.'))
   return [
     step(`Rotate the secrets that ${principal} wrote or proposed: `, secrets.filter(isWritten).map(pathOf)),
+    step(`Rotate the plaintext passwords that ${principal} may know: `, passwords.filter(isKnown).map(pathOf)),
     step(`${principal} may also know the values of these redacted keys, and any copies: `, [...redacted].sort()),
     isTrimmed && h('li', h('p', `Retention has left the history incomplete, so ${principal} may know older secrets.`)),
   ]
 }
 
-/** Returns the steps that remain once an API key is revoked. others are all the other API keys. */
-async function remainingSteps(revoked, others) {
+/**
+ * Returns the steps that remain once an API key is revoked. others are all the other API keys, and reads
+ * is a promise of its record of reads.
+ */
+async function remainingSteps(revoked, others, reads) {
   const {name, principal} = revoked
   const [book, issued, instances, secrets] = await Promise.all([
-    getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal), secretSteps(revoked),
+    getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal),
+    reads.then(list => secretSteps(revoked, list)),
   ])
   const rules = sharingRulesIn(book)
   const own = others.filter(key => key.principal.toLowerCase() === principal.toLowerCase() && !key.through)
@@ -116,19 +141,25 @@ export function revoke(key, all) {
   const namesakes = all.filter(other => nameOf(other) === name)
   const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
   const reads = pending('reads'), checklist = pending('checklist')
-  getList('/readers', {apiKey: name}).then(
-    list => fill(reads, readersList(list, 'namespace')),
-    ({detail}) => fill(reads, callout('warning', `Could not list its reads: ${detail}.`)))
-  const isDone = remainingSteps(key, all.filter(other => !namesakes.includes(other))).then(steps => {
+  const record = getList('/readers', {apiKey: name}).then(list => {
+    fill(reads, readersList(list, 'namespace'))
+    return list
+  }, ({detail}) => {
+    fill(reads, callout('warning', `Could not list its reads: ${detail}.`))
+    return {items: [], hasFailed: true}
+  })
+  const isDone = remainingSteps(key, all.filter(other => !namesakes.includes(other)), record).then(steps => {
     fill(checklist, steps.length ? h('ol.checklist', steps)
-      : h('p.muted',
-        `Nothing: ${principal} has no running instance, no sharing rule under that name, and no other API key.`))
+      : h('p.muted', `Nothing was found: ${principal} has no running instance, no sharing rule under that name and ` +
+        'no other API key, and has read no current value that looks like a password.'))
     return !steps.length
   }, ({detail}) => {
     fill(checklist, callout('warning', `Could not list what remains for ${principal}: ${detail}.`))
     return false
   })
-  const remaining = h('section', h('h3', 'What remains to be done'), checklist)
+  const lists = [
+    h('section', h('h3', 'What remains to be done'), checklist), h('section', h('h3', 'What it has read'), reads),
+  ]
   review({
     title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
     notes: [
@@ -136,16 +167,21 @@ export function revoke(key, all) {
         ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
         : 'The API key stops working immediately. This cannot be undone.'),
       namesakes.length > 1 && h('p', `${namesakes.length} API keys have this name, and all of them will be revoked.`),
-      remaining,
-      h('section', h('h3', 'What it has read'), reads),
+      lists,
     ],
     request: {method: 'DELETE', path: '/keys/' + encodeURIComponent(name)},
     confirmation: 'Revoked API key ' + name,
     async onSaved(_body, _request, headers) {
-      const note = headers?.get('Confman-Note')
-      if (await isDone && !note) return
-      const title = ['Revoked API key ', mono(name)], body = [note && callout('warning', note[0].toUpperCase() + note.slice(1) + '.'), remaining]
-      openDialog({title, isWide: true, body, actions: submitButton('Close')})
+      const note = headers?.get('Confman-Note'), list = await record
+      if (await isDone && !note && !list.items.length && !hasGaps(list)) return
+
+      // These lists cannot be opened again, so a repeated Enter must not close them.
+      const body = h('div.stack', {tabindex: -1, 'data-autofocus': true},
+        note && callout('warning', note[0].toUpperCase() + note.slice(1) + '.'), lists)
+      openDialog({
+        title: ['Revoked API key ', mono(name)], isWide: true, body,
+        actions: button('Close', closeDialog, {kind: 'primary'}),
+      })
     },
   })
 }

@@ -70,7 +70,7 @@ export function settingName(ns, key) {
 }
 
 /** Explains why the web UI does not change sharing rules. */
-export const sharingRulesHelp = () => ['An admin of all namespaces changes sharing rules with ',
+export const sharingRulesHelp = () => ['An unrestricted admin changes sharing rules with ',
   mono('confman share -always'), ' and ', mono('confman unshare -always'), ', which also re-encrypt the secrets.']
 
 /** Explains how to remove the last sharing rules of some namespaces, given their keys. */
@@ -124,7 +124,7 @@ export function noRecipientsHelp(ns) {
   const isValidName = /^\w[\w.@-]*$/.test(actor) && !/^(age1.*|you|always|add|with|to|from)$/i.test(actor)
   return callout('warning',
     h('p', 'This namespace has no recipients to encrypt secrets for. ',
-      mayShare ? 'Run this command where the CLI is logged in.' : 'Ask an admin of all namespaces to run this command.',
+      mayShare ? 'Run this command where the CLI is logged in.' : 'Ask an unrestricted admin to run this command.',
       ' It shares the secrets with the private key on that machine, and creates one if needed.'),
     codeBlock(`confman share -always ${ns} ${mayShare && isValidName ? actor : 'admin'} "$(confman -keygen age)" -y`))
 }

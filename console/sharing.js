@@ -20,7 +20,7 @@ function recipientsPart(ns, {managed, recipients}) {
     recordCell('Public key', h('span.mono', {title: recipient.publicKey}, abbreviate(recipient.publicKey))),
     hasRules && recordCell('Sharing rule', mono(recipient.rules?.join(', ') || '–')))
   const byRules = [
-    'Sharing rules decide who can decrypt new secrets. An admin of all namespaces changes them with ',
+    'Sharing rules decide who can decrypt new secrets. An unrestricted admin changes them with ',
     mono('confman share -always'), '.',
   ]
   const byList = [
@@ -56,6 +56,8 @@ export function sharingRulesSection(book, isCurrent) {
 const describeFinding = finding => h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, finding.text)
 const secretLink = ({namespace, key}) =>
   h('th.key', {scope: 'row'}, h('a', {href: href(namespace, key), 'data-row': true}, keyName(key)))
+const namespaceCell = ({namespace}) => recordCell('Namespace',
+  h('a.chip', {href: viewHref('sharing', namespace), class: isProduction(namespace) && 'production'}, namespace))
 const checklistHint = () => ['As reported by ', mono('confman secrets'),
   '. It is a checklist, not proof: a writer can forge the labels that it reads.']
 
@@ -97,6 +99,26 @@ function secretsPart(ns, secrets) {
   ]
 }
 
+/** Creates the section that lists plaintext passwords, which is hidden while there are none. */
+function passwordsSection(showsNamespace) {
+  const table = pagedTable({
+    kind: 'records', label: 'Plaintext passwords', growsOnScroll: false,
+    columns: ['Key', ...showsNamespace ? ['Namespace'] : []], signatureOf: password => JSON.stringify(password),
+    renderRow: password => h('tr', secretLink(password), showsNamespace && namespaceCell(password)),
+  })
+  const element = h('section.stack', {id: 'passwords'}, h('h2', 'Plaintext passwords'),
+    h('p.muted', 'These values look like passwords, and anyone with read access can see them. ',
+      'Change each where it was issued, then enter the new value as a secret.'),
+    table.element)
+  return {
+    element,
+    show(passwords) {
+      table.show(passwords)
+      element.hidden = !passwords.length
+    },
+  }
+}
+
 /** Describes what some grants, highest first, allow in a namespace that they all cover. */
 function describePermissions(grants) {
   const [{role}] = grants, rollsBack = grants.some(({role}) => role === 'app')
@@ -128,27 +150,26 @@ function accessPart(ns, keys) {
  * @type {import('./router.js').View}
  */
 export async function secretsView(route, signal) {
-  const total = h('p.muted', {id: 'total', role: 'status'}), advice = h('div.stack')
+  const total = h('p.muted', {id: 'total', role: 'status'}), advice = h('div.stack'), plaintext = passwordsSection(true)
   const table = pagedTable({
     kind: 'records', label: 'Secrets that need attention', signatureOf: secret => JSON.stringify(secret),
     columns: ['Key', 'Namespace', 'Problem'],
-    renderRow: secret => h('tr', secretLink(secret),
-      recordCell('Namespace', h('a.chip',
-        {href: viewHref('sharing', secret.namespace), class: isProduction(secret.namespace) && 'production'},
-        secret.namespace)),
+    renderRow: secret => h('tr', secretLink(secret), namespaceCell(secret),
       recordCell('Problem', secret.findings.map(describeFinding))),
   })
   await loadLive(signal, isConfigEvent, async () => {
-    const {items, notes} = await loadSecretReport({}, {signal, quiet: true})
+    const {items, notes, passwords} = await loadSecretReport({}, {signal, quiet: true})
     const secrets = items.filter(isAtRisk)
     const namespaces = new Set(secrets.map(({namespace}) => namespace))
     table.show(secrets, emptyState('check', 'No secret needs attention'))
+    table.element.hidden = !secrets.length && passwords.length > 0
+    plaintext.show(passwords)
     patch(total, secrets.length > 0 && `${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')}`)
     patch(advice, notes.map(note => callout('info', `Note: ${note}.`)), remedies(secrets, '*'))
   }, 3000) // the node scans every namespace
   const title = 'Secrets that need attention'
   const header = pageHeader({crumbs: [['Settings', href()]], title, description: checklistHint()})
-  return {title, content: [header, advice, total, table.element]}
+  return {title, content: [header, advice, total, table.element, plaintext.element]}
 }
 
 /** @type {import('./router.js').View} */
@@ -156,6 +177,7 @@ export async function sharingView(route, signal) {
   const {ns} = route
   if (!canRead(ns)) return noAccess(ns)
   const recipients = h('div.stack'), secrets = h('div.stack'), readers = h('div.stack')
+  const plaintext = passwordsSection(false)
 
   // Every node is asked for its readers, so the page does not wait for them.
   async function loadReaders() {
@@ -185,17 +207,18 @@ export async function sharingView(route, signal) {
   await loadLive(signal, event => affectsRecipients(ns, event), async () => {
     const [{body}, report] = await Promise.all([
       get(`/namespaces/${ns}/recipients`, {}, {signal}),
-      state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal}) : {items: []},
+      state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal}) : {items: [], passwords: []},
     ])
     patch(recipients, recipientsPart(ns, body))
     patch(secrets, secretsPart(ns, report.items))
+    plaintext.show(report.passwords)
   })
   const section = (title, body) => h('section.stack', {id: title.toLowerCase()}, h('h2', title), body)
   return {
     title: 'Sharing of ' + ns,
     content: [
       h('div', namespaceHeader(route)), section('Recipients', recipients), section('Secrets', secrets),
-      access && section('Access', access), section('Readers', readers),
+      plaintext.element, access && section('Access', access), section('Readers', readers),
     ],
   }
 }

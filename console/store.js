@@ -123,11 +123,19 @@ export async function watchBaseKeys(base, signal, onChange) {
   return key => spellings.has(spellingID(key))
 }
 
-/** Loads the rows of "confman secrets": any plaintext that takes the place of a secret, and the secrets. */
+/**
+ * Loads what "confman secrets" reports. items are the secrets, and any plaintext that takes the place of
+ * one. passwords are the other plaintext values that look like passwords, as {namespace, key}.
+ */
 export async function loadSecretReport(query, options) {
   const {items, pages} = await getList('/secrets', {limit: 10000, ...query}, options)
-  const notes = [...new Set(pages.flatMap(page => page.notes ?? []))]
-  return {items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes}
+  const found = pages.flatMap(page => page.codedNotes ?? []).filter(({code}) => code === 'plaintext-password')
+  const notes = new Set(pages.flatMap(page => page.notes ?? []))
+  for (const {text} of found) notes.delete(text)
+  return {
+    items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes: [...notes],
+    passwords: found.flatMap(({namespace, keys}) => keys.map(key => ({namespace, key}))),
+  }
 }
 
 /** Reports whether a finding about a secret calls for action. */
@@ -136,9 +144,9 @@ export const needsAttention = ({code}) => code !== 'unchecked'
 export const isAtRisk = ({findings}) => findings?.some(needsAttention)
 
 /**
- * How many secrets need attention, by namespace. An event drops the entries that it may outdate:
- * findings depend only on their own namespace and on confman.names.
- * @type {Map<string, {count?: number}>}
+ * How many secrets need attention, and how many passwords are plaintext, by namespace. An event drops
+ * the entries that it may outdate: findings depend only on their own namespace and on confman.names.
+ * @type {Map<string, {count?: number, passwords?: number}>}
  */
 const secretCounts = new Map()
 on('reset', () => secretCounts.clear())
@@ -151,18 +159,22 @@ on('changes', events => {
   }
 })
 
-/** Counts the secrets that need attention. The node scans only the namespaces that have changed. */
-export const countSecretsAtRisk = coalesce(async () => {
+/** Returns the totals of secretCounts. The node scans only the namespaces that have changed. */
+export const countFindings = coalesce(async () => {
   const entries = new Map([...state.namespaces.keys()].map(ns => [ns, secretCounts.get(ns) ?? {}]))
   const outdated = [...entries.keys()].filter(ns => entries.get(ns).count === undefined)
   if (outdated.length) {
     for (const ns of outdated) secretCounts.set(ns, entries.get(ns))
     const namespaces = outdated.join().length < 2000 ? outdated.join() : '*' // proxies limit URLs
-    const {items} = await loadSecretReport({namespaces}, {quiet: true, headers: {'Confman-Min-Revision': revision}})
-    const found = Map.groupBy(items.filter(isAtRisk), ({namespace}) => namespace)
-    for (const ns of outdated) entries.get(ns).count = found.get(ns)?.length ?? 0
+    const report = await loadSecretReport({namespaces}, {quiet: true, headers: {'Confman-Min-Revision': revision}})
+    const [atRisk, passwords] = [report.items.filter(isAtRisk), report.passwords]
+      .map(items => Map.groupBy(items, ({namespace}) => namespace))
+    for (const ns of outdated) {
+      Object.assign(entries.get(ns), {count: atRisk.get(ns)?.length ?? 0, passwords: passwords.get(ns)?.length ?? 0})
+    }
   }
-  return [...entries.values()].reduce((total, {count}) => total + count, 0)
+  const total = field => [...entries.values()].reduce((sum, entry) => sum + entry[field], 0)
+  return {atRisk: total('count'), passwords: total('passwords')}
 })
 
 export async function loadReverts() {
