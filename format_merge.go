@@ -121,11 +121,8 @@ func looseID(key string) string { return wordSeparators.Replace(strings.ToLower(
 // keys that allows accepts.
 func (m *merger) add(ns string, over map[string]layerValue, allows func(key string) bool) error {
 	warn := func(format string, args ...any) { m.notes = append(m.notes, ns+": "+fmt.Sprintf(format, args...)) }
-	groups := groupKeys(over, m.nestedID)
-	for _, id := range slices.Sorted(maps.Keys(groups)) {
-		if keys := groups[id]; len(keys) > 1 {
-			warn("%s name the same setting, so the application may read either; delete one", strings.Join(keys, " and "))
-		}
+	for _, note := range m.duplicateNotes(over) {
+		warn("%s", note)
 	}
 	if len(m.values) == 0 {
 		m.values = over
@@ -190,6 +187,17 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 		warn("%s removes %s of an earlier layer", key, joinKeys(slices.Compact(lost[key])))
 	}
 	return nil
+}
+
+// duplicateNotes warns about the keys of one layer that name the same setting.
+func (m *merger) duplicateNotes(layer map[string]layerValue) (notes []string) {
+	groups := groupKeys(layer, m.nestedID)
+	for _, id := range slices.Sorted(maps.Keys(groups)) {
+		if keys := groups[id]; len(keys) > 1 {
+			notes = append(notes, strings.Join(keys, " and ")+" name the same setting, so the application may read either; delete one")
+		}
+	}
+	return notes
 }
 
 const msgStaysString = "%s stays a string, although it overrides a value of type %s"

@@ -364,11 +364,14 @@ func formatVariables(vars map[string]string, quote func(string) string, plain bo
 // envFileNotes returns the warnings about variables that are written to a .env file. isParsed
 // reports whether a dotenv library may read it.
 func envFileNotes(variables map[string]string, isParsed bool) []string {
-	notes := []string{runsCodeNote(variables)}
+	var notes []string
+	if note := runsCodeNote(variables); note != "" {
+		notes = append(notes, note+"; use -allow to limit a layer")
+	}
 	if isParsed {
 		notes = append(notes, misreadNote(variables))
 	}
-	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
+	return withoutStrings(notes, []string{""})
 }
 
 // namesWhere returns the sorted, comma-separated names of the variables whose values match.
@@ -403,7 +406,7 @@ func runsCodeNote(variables map[string]string) string {
 	if names == nil {
 		return ""
 	}
-	return fmt.Sprintf("these names can execute code in a shell or application that loads them: %s; use -allow to limit a layer",
+	return fmt.Sprintf("these names can execute code in a shell or application that loads them: %s",
 		truncate(strings.Join(names, " "), 200))
 }
 

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"net/http"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 
@@ -30,19 +31,67 @@ func (s *server) getMap(c *request) error {
 	})
 }
 
-// exportFile returns a namespace as a file in ?format, without its recipients.
+// exportFile returns a namespace as a file in ?format, without its recipients. headerNote has any
+// warnings, separated by tabs, which no key can contain.
 func (s *server) exportFile(c *request) error {
 	format, err := parseFormat(c.query.Get("format"))
 	if err != nil {
 		return err
 	}
-	return s.sendRendered(c, format, func(values map[string]typedValue, limit renderLimit) ([]byte, error) {
+	return s.sendRendered(c, format, func(values map[string]typedValue, limit renderLimit) (file []byte, err error) {
 		delete(values, recipientsKey)
 		if format == formatEnv {
-			return exportNaming.render(values, envQuote, false)
+			file, err = exportNaming.render(values, envQuote, false)
+		} else {
+			file, err = limit.render(format, values)
 		}
-		return limit.render(format, values)
+		if err != nil {
+			return nil, err
+		}
+		if notes := exportNotes(format, values); len(notes) > 0 {
+			const maxBytes = 2000 // proxies limit headers
+			c.w.Header().Set(headerNote, truncate(strings.Join(notes, "\t"), maxBytes))
+		}
+		return file, nil
 	})
+}
+
+// exportNotes returns the warnings of "confman export" about a namespace that renders in a format.
+func exportNotes(format fileFormat, values map[string]typedValue) (notes []string) {
+	layer := map[string]layerValue{}
+	for key, v := range values {
+		layer[key] = layerValue{typedValue: v, key: key}
+	}
+	if format == formatEnv {
+		variables, _, _ := exportNaming.variables(values) // a collision would not have rendered
+		notes = append(notes, runsCodeNote(variables), misreadNote(variables))
+	}
+	if keys := referringKeys(layer); len(keys) > 0 {
+		notes = append(notes, "these values refer to other settings: "+truncate(strings.Join(keys, ", "), 200)+
+			"; the application must resolve ${NAME} itself")
+	}
+	if format != formatEnv {
+		notes = append(notes, new(merger).duplicateNotes(layer)...)
+	}
+	return withoutStrings(notes, []string{""})
+}
+
+// referringKeys returns the sorted keys whose values refer to another setting of their layer.
+func referringKeys(layer map[string]layerValue) []string {
+	var keys []string
+	for key, v := range layer {
+		if referredNames(v.Value) != nil {
+			keys = append(keys, key)
+		}
+	}
+	if keys == nil { // the index of names is expensive
+		return nil
+	}
+	x := newExpander(newNameScope(layer, func(int, string) bool { return true }))
+	x.before = func(int) (nameScope, error) { return nameScope{}, nil }
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !x.refersToOther(key) })
+	slices.Sort(keys)
+	return keys
 }
 
 // A documentGate bounds the memory of large documents. Small ones never wait for it.

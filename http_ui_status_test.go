@@ -161,6 +161,15 @@ func TestConsoleFindings(t *testing.T) {
 	p.waitText("DB_PASSWORD", "#passwords tbody")
 	p.checkView("sharing with a password")
 
+	p.visit("#/shop")
+	p.click("Export")
+	p.click("Export as .env")
+	for _, warning := range []string{"loads them: NODE_OPTIONS", "misread by dotenv-expand", "refer to other settings: URL, größe"} {
+		p.waitText(warning, "#dialog")
+	}
+	p.checkView("export with warnings")
+	p.closeDialog()
+
 	// Revoke names the passwords in the namespaces that were read, and its lists outlast the confirmation.
 	p.visit("#/-/access")
 	p.click("Revoke ana")
