@@ -416,6 +416,49 @@ func (v *view) temporaryValues(ns string, changes []change) (values []temporaryV
 	return values
 }
 
+// checkStaysTemporary refuses a permanent write that takes over the current values of keys in ns, if
+// any of them is temporary. A dry run only gets a note, because clients choose the duration after it.
+func (v *view) checkStaysTemporary(w write, ns string, keys []string, extras *responseExtras) error {
+	if w.revertAfter != 0 {
+		return nil
+	}
+	cache := revertCache{}
+	pending := func(key string) *revert { return cache.get(v, v.modRevision(ns, key)) }
+	keys = slices.DeleteFunc(slices.Sorted(slices.Values(keys)), func(key string) bool { return !pending(key).covers(key) })
+	if len(keys) == 0 {
+		return nil
+	}
+
+	text := temporarySourceNote(ns, keys, pending(keys[0]).revision, w.caller.can(roleAdmin, ns))
+	if w.isDryRun() {
+		extras.addNote(codeTemporarySource, keys, text)
+		return nil
+	}
+	return &problem{kind: errConflict, code: codeTemporarySource, quotesInput: true, detail: "nothing was changed, because " + text}
+}
+
+// copiedKeys returns the keys to which the changes of a copy give a value that the source still has.
+// An override counts if it is a secret, because it may be that value encrypted again.
+func (v *view) copiedKeys(source nsRevision, target string, changes []change) (keys []string) {
+	if source.ns == target { // a restore
+		return nil
+	}
+	for _, ch := range changes {
+		r := v.record(bucketEntries, entryKey(source.ns, ch.Key))
+		if ch.Value == nil || r == nil || r.rev > source.rev {
+			continue
+		}
+		value := r.entry().Value
+		w := v.keyWrite(target, ch)
+		isReencrypted := ch.isSecret() && w.oldEntry.Value != value
+		hasSourceValue := *ch.Value == value || isReencrypted
+		if hasSourceValue && !w.isNoop() {
+			keys = append(keys, ch.Key)
+		}
+	}
+	return keys
+}
+
 // addTemporary reports values that a write leaves to their pending reverts.
 func (e *responseExtras) addTemporary(values []temporaryValue, mayKeep bool) {
 	e.Temporary = values

@@ -374,7 +374,8 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 		return
 	}
 
-	if repeatsTemporary {
+	renamesTemporary := strings.Contains(string(dryRun.body), string(codeTemporarySource))
+	if repeatsTemporary || renamesTemporary {
 		m.wantRefused("temporary value", resp, http.StatusConflict)
 		return
 	}
