@@ -171,9 +171,9 @@ func (c *cli) describeRollback(r release, result writeResult, err error) string 
 	case hadNothingToUndo: // the server's notes say why
 		return "nothing was rolled back"
 	case result.Changed == 0:
-		return "nothing was rolled back, because the keys have been modified since"
+		return "nothing was rolled back, because the keys now have other values"
 	case len(result.Left) > 0:
-		return fmt.Sprintf("rolled back in revision %d, except for keys modified since: %s",
+		return fmt.Sprintf("rolled back in revision %d, except for keys that now have other values: %s",
 			result.Revision, strings.Join(result.Left, ", "))
 	}
 	return fmt.Sprintf("rolled back in revision %d", result.Revision)
