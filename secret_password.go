@@ -57,9 +57,15 @@ func mayBePassword(name, value string) bool {
 const maxPreviewScan = 16 << 10
 
 func isPasswordField(words, value string) bool {
-	isRandomKey := matchesList("keyName", words) && !matchesList("lookupKeyName", words) && matchesList("randomValue", value)
-	isCandidate := isRandomKey || matchesList("passwordName", words)
-	if !isCandidate || matchesList("descriptiveName", words) {
+	isKey := matchesList("keyName", words) && !matchesList("lookupKeyName", words)
+	isPassword := matchesList("passwordName", words)
+	isCandidate := isKey || isPassword
+	switch {
+	case !isCandidate || matchesList("descriptiveName", words):
+		return false
+	case matchesList("numericPassword", words+"="+value):
+		return true
+	case !isPassword && !matchesList("randomValue", value):
 		return false
 	}
 

@@ -925,6 +925,13 @@ func passwordEdgeCases() (cases []passwordCase) {
 	add(false, "APP_KEY=shop", "SORT_KEY=created_at", "CACHE_KEY=5e8d1c7f0a2b4963", "RECAPTCHA_SITE_KEY=mK2vX8qLr5tZn0wY",
 		"APP_KEY_ID=mK2vX8qLr5tZn0wY", "TLS_KEY=/etc/5e8d1c7f0a2b4963.pem")
 
+	// A long number counts if the name ends in the word for a credential.
+	add(true, "ADMIN_PASSWORD=123456", "db/pass=1234", "PGPASS=1234", "smtpPwd=0000", "API_TOKEN=1234567890",
+		"clientSecret=1234567890", "API_KEY=1234567890", "APP_KEY=1234567890", `A={"password":123456}`)
+	add(false, "ADMIN_PASSWORD=123", "API_TOKEN=123456789", "APP_KEY=123456789", "TOKEN_TTL=86400",
+		"TOKEN_TTL=31536000000", "PASSWORD_ROTATION=7776000", "MAX_TOKEN=1234567890", "TOKEN_BYPASS=1234", "COMPASS=1234",
+		"PARTITION_KEY=1234567890", "MONKEY=1234567890", "PASSWORD=1234ms")
+
 	// Empty collections and references to Kubernetes Secrets.
 	add(false, "imagePullSecrets=[]", "secrets={ }", `imagePullSecrets=[{"name":"registry"}]`, "auth/existingSecret=shop-db")
 
@@ -991,7 +998,7 @@ func previewCases() (cases []passwordCase) {
 			cases = append(cases, passwordCase{name, value, isHidden})
 		}
 	}
-	add(true, "DB_PASSWORD=12345678", "PIN=1234", "DB_PASSWORD=/tulpe", "DB_PASSWORD=ssh-tulpe", "PASSWORD_HINT=tulpe",
+	add(true, "API_TOKEN=12345678", "PIN=1234", "DB_PASSWORD=/tulpe", "DB_PASSWORD=ssh-tulpe", "PASSWORD_HINT=tulpe",
 		"MAPS_KEY=tulpe", "NEXT_PUBLIC_API_KEY=tulpe", "SESSION_COOKIE=tulpe", "DBCREDS=tulpe", "SECRET_URL=https://x/tulpe",
 		"A=5e8d1c7f0a2b4963", "A=mKvXqLrTzNwY", "A=3c9f1f8e-6a0d-4a55-9c8e-2b7f4d1e0a6b", "A=https://tulpe@sentry.io/1",
 		"A=postgres://u:tul/pe@db/x", "A=ana:tulpe@db", "A=mysql -u ana -ptulpe", "A=curl -u ana:tulpe x",
@@ -1063,12 +1070,12 @@ func randomPasswords(t *testing.T) (cases []passwordCase) {
 	return cases
 }
 
-// TestPasswordDetectionProperties checks that a number or an empty value is never a password, and
-// that a value that is detected on its own is detected under any name.
+// TestPasswordDetectionProperties checks that a short number or an empty value is never a password,
+// and that a value that is detected on its own is detected under any name.
 func TestPasswordDetectionProperties(t *testing.T) {
 	t.Parallel()
 	for _, c := range randomPasswords(t) {
-		if looksLikePassword(c.Name, "8080") || looksLikePassword(c.Name, "") {
+		if looksLikePassword(c.Name, "600") || looksLikePassword(c.Name, "") {
 			t.Errorf("name %q: a number or an empty value is detected as a password", c.Name)
 		}
 		if looksLikePassword("A", c.Value) && !c.IsPassword {

@@ -28,12 +28,14 @@ export function mayBePassword(name, value) {
     hasField(value, isSuspectField) || looksLikePassword(name, value)
 }
 
-const isRandomKey = (words, value) =>
-  matches('keyName', words) && !matches('lookupKeyName', words) && matches('randomValue', value)
-
-const isPasswordField = (words, value) =>
-  (matches('passwordName', words) || isRandomKey(words, value)) && !matches('descriptiveName', words) &&
-  !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
+function isPasswordField(words, value) {
+  const isKey = matches('keyName', words) && !matches('lookupKeyName', words)
+  const isPassword = matches('passwordName', words)
+  if (!(isKey || isPassword) || matches('descriptiveName', words)) return false
+  if (matches('numericPassword', `${words}=${value}`)) return true
+  return (isPassword || matches('randomValue', value)) &&
+    !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
+}
 
 const isSuspectField = (words, value) =>
   matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&

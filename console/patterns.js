@@ -12,7 +12,14 @@ export const passwordName = [
   /_(SALT|(REDIS|BASIC|MASTER)_?AUTH|ERLANG_COOKIE)(_?V?[0-9]+)?$/,
 ]
 
-// Names that hold a credential if the value looks random.
+// Settings, as NAME=VALUE, whose number is not a quantity, because the last word names a credential.
+export const numericPassword = [
+  /^\w*(PASSWORD|PASSWD|PASSPHRASE|_PASSCODE)=[0-9]{4,}$/,
+  /^\w*_(DB|PG|SMTP|MAIL|ADMIN|ROOT|USER|KEY|STORE|REQUIRE)?(PASS|PWD|PW)=[0-9]{4,}$/,
+  /^\w*(SECRET|TOKEN|KEY|_PSK)=[0-9]{10,}$/,
+]
+
+// Names that hold a credential if the value looks random, or is a long number.
 export const keyName = [
   /[A-Z0-9]_+KEYS?(_?V?[0-9]+)?$/,
 ]
