@@ -389,3 +389,97 @@ func TestRedactCluster(t *testing.T) {
 	followers[0].start()
 	c.verifyAuditLogs()
 }
+
+// TestRedactRenamesModel plays random writes, renames and trims. However small its batches, a
+// redaction must then cover exactly the names that the key has had and that are still unused.
+func TestRedactRenamesModel(t *testing.T) {
+	t.Parallel()
+	r, ts := seededRand(t), newTestStore(t, t.TempDir())
+	keys := []string{"a", "b", "c", "d", "e", "f"}
+	type rename struct {
+		from string
+		rev  uint64
+	}
+	for round := range 40 {
+		ns := fmt.Sprint("ns", round)
+		values, changedAt := map[string]string{}, map[string]uint64{}
+		carried, received := map[string][]rename{}, map[string][]rename{} // by its current value, and ever
+		var target string
+		var first, last uint64
+		for i := range 14 {
+			key, to := keys[r.IntN(len(keys))], keys[r.IntN(len(keys))]
+			value := values[key]
+			switch {
+			case value == "" || r.IntN(4) == 0:
+				values[key] = fmt.Sprint("value", i)
+				last = ts.apply(setCommand(ns, key, values[key]))[0].rev
+			case values[to] != "":
+				values[key], carried[key] = "", nil
+				last = ts.apply(deleteCommand(ns, key))[0].rev
+			default:
+				changes := []change{{Key: key}, {to, &value, "string"}}
+				slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+				last = ts.apply(&command{Op: opPatch, NS: ns, Changes: changes})[0].rev
+				values[to], carried[to] = value, slices.Concat(carried[key], []rename{{key, last}})
+				values[key], carried[key] = "", nil
+				received[to] = append(received[to], carried[to]...)
+				changedAt[to], target = last, to
+			}
+			changedAt[key] = last
+			if i == 0 {
+				first, target = last, key
+			}
+		}
+		trimmed := first + uint64(r.IntN(8))
+		if round%2 == 0 && changedAt[target] > trimmed {
+			ts.apply(ts.trimCommand(trimmed))
+		} else {
+			trimmed = 0
+		}
+
+		var want, got []string
+		for _, x := range received[target] {
+			if x.from != target && x.rev == changedAt[x.from] && x.rev > trimmed {
+				want = append(want, x.from)
+			}
+		}
+		for {
+			var plan *redaction
+			if err := ts.st.view(func(v *view) (err error) { plan, err = v.redaction(ns, target); return err }); err != nil {
+				t.Fatal(err)
+			}
+			res := plan.result(*ts.apply(redactCommand(ns, plan.steps[0].request.Key, 1+r.IntN(3)))[0].redaction)
+			got = append(got, res.FormerNames...)
+			if res.Remaining == 0 {
+				break
+			}
+		}
+		want = uniqueStrings(want)
+		slices.Sort(want)
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
+			t.Fatalf("%s/%s: got the former names %q, want %q", ns, target, got, want)
+		}
+	}
+	ts.verify()
+}
+
+// TestRedactRenameDuringPrompt checks that redact spares a former name that its preview did not list.
+func TestRedactRenameDuringPrompt(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "redact-prompt"
+	n.put(t, ns, "old", "precious")
+	n.put(t, ns, "key", "hunter")
+	n.delete(t, ns, "key")
+	confirm := replyTo(defaultNo, "y\n")
+	code, out := newShell(t, adminKey, n).runInTerminal(func(printed string) string {
+		reply := confirm(printed)
+		if reply != "" {
+			n.patch(t, ns, `{"old":null,"key":"precious"}`)
+		}
+		return reply
+	}, "redact", ns, "key")
+	if code != 1 || n.lastEvent(t, ns).Action == actionRedact {
+		t.Errorf("got status %d, want 1 and no redaction: %s", code, out)
+	}
+}

@@ -3,6 +3,14 @@
 
 package main
 
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+)
+
 // A transition is what one write does to a key. A nil value means that the key does not exist.
 type transition struct {
 	key           string
@@ -66,4 +74,127 @@ func (v *view) movedValues(ns string, changes []change) map[string]string {
 		}
 	}
 	return moved
+}
+
+// A renameCache memoizes findRenames for the revisions of one namespace.
+type renameCache map[uint64]map[string][]string
+
+// get returns the renames of a revision, except those whose value has been redacted.
+func (c renameCache) get(v *view, ns string, rev uint64) map[string][]string {
+	if renames, ok := c[rev]; ok {
+		return renames
+	}
+	var write []transition
+	for e := range v.eventsBackward(ns, revisionEnd(rev)) {
+		if e.id.Rev != rev {
+			break
+		}
+		ev := e.event()
+		isRedacted := ev.Redacted.OldValue || ev.Redacted.NewValue
+		if strings.HasPrefix(ev.Action, "config.") && !isRedacted {
+			write = append(write, transition{ev.Key, ev.OldValue, ev.NewValue})
+		}
+	}
+	c[rev] = findRenames(write)
+	return c[rev]
+}
+
+// isCreation reports whether e, a change to a key, created it.
+func (e *eventRecord) isCreation() bool { return len(e.replaced) == 0 }
+
+// creationsAndDeletions yields the events that created or deleted a key before the revision end,
+// newest first. It does not read the changes in between.
+func (v *view) creationsAndDeletions(ns, key string, end uint64) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
+	restart:
+		for e := range v.walkKeyBackward(ns, key, revisionEnd(end-1), nil) {
+			if e.isCreation() || e.field("action") == "config.delete" {
+				if !yield(e) {
+					return
+				}
+				continue
+			}
+			// Every event since the key was created added one version.
+			old, _ := e.oldEntry()
+			history := v.recordOrTombstone(entryKey(ns, key)).history
+			first := v.searchHistory(history, func(seq uint64, _ eventID) bool { return seq >= e.history.seq-old.Version })
+			if !first.isCreation() { // it has been trimmed
+				return
+			}
+			end = first.id.Rev + 1
+			goto restart
+		}
+	}
+}
+
+// A lineage holds the other names under which the audit log has a value of a key, because of renames.
+type lineage struct {
+	former []string // unused since their rename; the one that was deleted first is first
+	reused []string // former names that have been written since, or that a revert will restore
+	later  []string // what the key was renamed to
+
+	hasCurrent bool // the current value of the key was stored under a former name
+}
+
+// lineage follows the renames of a key. It cannot follow one whose value has been redacted.
+func (v *view) lineage(ns, key string) (l lineage) {
+	renames := renameCache{}
+	var creations []*eventRecord // to follow
+	for e := range v.creationsAndDeletions(ns, key, latestRevision) {
+		if e.event().Redacted.NewValue { // so are all older ones
+			break
+		}
+		if e.isCreation() {
+			creations = append(creations, e)
+			continue
+		}
+		for name, old := range renames.get(v, ns, e.id.Rev) {
+			if slices.Contains(old, key) {
+				l.later = append(l.later, name)
+			}
+		}
+	}
+
+	current := v.valueOrEmpty(ns, key)
+	reverts := revertCache{}
+	deletedAt := map[string]uint64{} // by former name that is unused
+	isFollowed := map[eventID]bool{}
+	for i := 0; i < len(creations); i++ {
+		e := creations[i]
+		if isFollowed[e.id] {
+			continue
+		}
+		isFollowed[e.id] = true
+		created := e.event()
+		for _, name := range renames.get(v, ns, e.id.Rev)[created.Key] {
+			if v.modRevision(ns, name) == e.id.Rev && !v.isDueBack(ns, name, created.Key, reverts) {
+				deletedAt[name] = e.id.Rev
+				l.hasCurrent = l.hasCurrent || *created.NewValue == current
+			} else {
+				l.reused = append(l.reused, name)
+			}
+			for earlier := range v.creationsAndDeletions(ns, name, e.id.Rev) {
+				creations = append(creations, earlier) // the key existed, so this is not a deletion
+				break
+			}
+		}
+	}
+
+	delete(deletedAt, key)
+	l.former = slices.SortedFunc(maps.Keys(deletedAt), func(a, b string) int {
+		return cmp.Or(cmp.Compare(deletedAt[a], deletedAt[b]), cmp.Compare(a, b))
+	})
+	l.reused = withoutStrings(uniqueStrings(l.reused), append([]string{key}, l.former...))
+	l.later = withoutStrings(uniqueStrings(l.later), slices.Concat(l.former, l.reused))
+	slices.Sort(l.reused)
+	slices.Sort(l.later)
+	return l
+}
+
+// isDueBack reports whether pending reverts will undo the rename of one key to another. After a
+// redaction of the old name they would only delete the new one, and the setting would be lost.
+func (v *view) isDueBack(ns, from, to string, cache revertCache) bool {
+	latest := priorValue{Revision: v.modRevision(ns, to), Value: new("")}
+	isRestored := v.entry(ns, from) == nil && cache.get(v, v.modRevision(ns, from)).covers(from)
+	return isRestored && v.permanentValue(to, latest, cache).Value == nil
 }
