@@ -413,6 +413,13 @@ func TestRejectionIsLogged(t *testing.T) {
 		return nil
 	})
 
+	for layer, want := range map[string]bool{"shared": true, "own": false} {
+		reader := newShell(t, n.addKey(t, "reads-"+layer, "reader", layer), n)
+		if out := reader.wantExit(0, "", "log * -json"); strings.Contains(out, actionRolloutFail) != want {
+			t.Errorf("a reader of %s got %s, want the event: %t", layer, out, want)
+		}
+	}
+
 	// Neither a further failure nor another leader repeats it.
 	n.put(t, "own", "B", "2")
 	p.reject(p.latest())
