@@ -4,6 +4,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -13,11 +14,12 @@ import (
 	"os/exec"
 	"os/signal"
 	"regexp"
-	"strings"
+	"slices"
 	"syscall"
 	"time"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // A forwarder pipes each event to a command, for "confman log -f -state FILE -- COMMAND". FILE
@@ -29,6 +31,17 @@ type forwarder struct {
 	timeout time.Duration // of one run of the command; 0 for none
 	file    *os.File      // see logPosition
 	last    logPosition   // of the last event that was accepted or skipped; no ID on the first run
+
+	// Only for -per-revision.
+	fetchRevision func(event) (eventLines, error)
+	delivered     uint64 // the last revision that the command has accepted
+}
+
+// eventLines are the input of one run of the command.
+type eventLines struct {
+	name string      // for messages, such as "event 42-0"
+	text []byte      // a line of JSON for each event, oldest first
+	end  logPosition // of the last event
 }
 
 // A logPosition is an event of one cluster. Another cluster can have the same ID, but not the same
@@ -117,8 +130,8 @@ func (f *forwarder) resetAdvice() string {
 		"for a server that was recreated empty, pass 0", f.file.Name())
 }
 
-// deliver runs the command for an event until it succeeds, and then records id. If text is nil, id
-// marks the start of the stream.
+// deliver runs the command for an event, or for its whole revision, until it succeeds. It then
+// records the position. If text is nil, id marks the start of the stream.
 func (f *forwarder) deliver(id string, text []byte) error {
 	if text == nil && f.last.id != "" {
 		return nil
@@ -131,32 +144,83 @@ func (f *forwarder) deliver(id string, text []byte) error {
 	if err := json.Unmarshal(text, &e); err != nil {
 		return err
 	}
-	f.last = logPosition{id, e.Hash}
-	if !f.selects(e) {
+	if e.Revision == f.delivered {
 		return nil
 	}
+	lines := eventLines{"event " + id, append(text, '\n'), logPosition{id, e.Hash}}
+	if !f.selects(e) {
+		f.last = lines.end
+		return nil
+	}
+	if f.fetchRevision != nil {
+		var err error
+		if lines, err = f.fetchRevision(e); err != nil {
+			// The stream resumes before e, and reports a cause such as retention or a revocation.
+			return unreachablef("cannot fetch revision %d: %v", e.Revision, err)
+		}
+		f.delivered = e.Revision // the loop below ends only with success, or with this process
+	}
+	f.last = lines.end
 	forever := retryPolicy{
 		retryable:  func(err error) bool { return !errors.As(err, new(signalError)) },
 		pause:      time.Second,
 		maxPause:   time.Minute,
-		warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
+		warn:       func(err error) { warnf("%s: %s: %v; retrying with backoff", lines.name, f.command[0], err) },
 		warnOnEach: true,
 	}
-	err := forever.do(context.Background(), func() error { return f.runOnce(id, text) })
+	err := forever.do(context.Background(), func() error { return f.runOnce(lines) })
 	if sig, ok := errors.AsType[signalError](err); ok {
 		return sig.reraise(os.Getpid() == 1)
 	}
 	return f.save()
 }
 
+// fetchRevision returns the selected events in the revision of streamed, an event that the stream
+// for query has sent. The stream itself does not mark where a revision ends.
+func (c *logCmd) fetchRevision(ctx context.Context, query auditQuery, streamed event) (eventLines, error) {
+	revision, key := fmt.Sprint(streamed.Revision), query.key
+	query.key = "" // the list of a key has only its history, but a stream has any event with that key
+	query.since, query.until = fmt.Sprint(streamed.Revision-1), revision
+	query.minRevision, query.pageSize = revision, "1000"
+
+	var texts [][]byte // newest first
+	var end logPosition
+	hasStreamed := false
+	for page, err := range listEventPages[jsontext.Value](ctx, &c.cli.apiClient, query) {
+		if err != nil {
+			return eventLines{}, err
+		}
+		if page.Trimmed != nil {
+			return eventLines{}, errors.New("retention has deleted it")
+		}
+		for _, text := range page.Items {
+			var e event
+			if err := json.Unmarshal(text, &e); err != nil {
+				return eventLines{}, err
+			}
+			hasKey := key == "" || e.Key == key
+			if hasKey && c.selects(e) {
+				texts = append(texts, append(text, '\n'))
+				end = cmp.Or(end, logPosition{e.ID, e.Hash})
+				hasStreamed = hasStreamed || e.Hash == streamed.Hash
+			}
+		}
+	}
+	if !hasStreamed { // access has been lost, or another cluster has responded
+		return eventLines{}, fmt.Errorf("the server no longer lists event %s", streamed.ID)
+	}
+	slices.Reverse(texts)
+	return eventLines{"revision " + revision, slices.Concat(texts...), end}, nil
+}
+
 // slowCommand is how long the command may run before the forwarder warns about it.
 const slowCommand = 10 * time.Second
 
-// runOnce runs the command with an event on its standard input. It returns a signalError if this
+// runOnce runs the command with lines on its standard input. It returns a signalError if this
 // process must exit.
-func (f *forwarder) runOnce(id string, text []byte) error {
+func (f *forwarder) runOnce(lines eventLines) error {
 	cmd := exec.Command(f.command[0], f.command[1:]...)
-	cmd.Stdin = strings.NewReader(string(text) + "\n")
+	cmd.Stdin = bytes.NewReader(lines.text)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	// The command dies with this process, or it could overlap with the next forwarder. A timeout
 	// kills its whole group, because what hangs is usually a child of a script.
@@ -167,7 +231,7 @@ func (f *forwarder) runOnce(id string, text []byte) error {
 		if f.timeout == 0 {
 			advice = "; use -timeout to kill and retry it"
 		}
-		warnf("event %s: %s is still running after %v and holds up later changes%s", id, f.command[0], slowCommand, advice)
+		warnf("%s: %s is still running after %v and holds up later changes%s", lines.name, f.command[0], slowCommand, advice)
 	})
 	defer slow.Stop()
 	if f.timeout == 0 {

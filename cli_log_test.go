@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -167,6 +169,117 @@ func TestForwarder(t *testing.T) {
 	if want := []string{"2", "3", "4", "5", "6", "7"}; !slices.Equal(slices.Compact(got), want) {
 		t.Errorf("received %q, want %q", got, want)
 	}
+}
+
+// receiveRuns is a command that appends a line to the file received for each of its runs, with the
+// IDs of the events. While the file broken exists, it fails instead.
+const receiveRuns = `[ ! -e broken ] || exit 3; echo $(cut -d '"' -f 4) >>received`
+
+// runOf returns the line that receiveRuns writes for the first events of a revision.
+func runOf(revision, count int) string {
+	var ids []string
+	for i := range count {
+		ids = append(ids, fmt.Sprintf("%d-%d", revision, i))
+	}
+	return strings.Join(ids, " ") + "\n"
+}
+
+// wantRuns waits until receiveRuns has written the last line of want, and checks the others.
+func (s *shell) wantRuns(want ...string) {
+	s.tb.Helper()
+	got := s.waitForText("received", "(?s).*"+want[len(want)-1])
+	if got != strings.Join(want, "") {
+		s.tb.Errorf("got runs with\n%.500s\nwant\n%.500s", got, strings.Join(want, ""))
+	}
+}
+
+// TestForwarderPerRevision checks that a command gets each revision whole and once, even if it is
+// larger than a page, a request or the command fails, or confman is killed.
+func TestForwarderPerRevision(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	s.mustFail(2, "without -state", "log", "-f", "-per-revision")
+	n.fillKeys(t, "web", 1100, "1")
+	n.patch(t, "other", `{"A":"1","db/host":"a"}`)
+	n.patch(t, "web", `{"A":"1","B":"1","DB_HOST":"b"}`)
+
+	var hasFailed atomic.Bool
+	proxy := newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("cursor") && !hasFailed.Swap(true) {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	})
+	start := func(s *shell, args ...string) (stop func()) {
+		return s.startForwarder(append(args, "-since", "0", "-per-revision", "--", "sh", "-c", receiveRuns)...)
+	}
+	s = newShell(t, adminKey, &node{url: url})
+	stop := start(s)
+	s.waitForText("state", "\n3-2 [0-9a-f]{64}\n")
+	s.writeText("broken", "")
+	n.patch(t, "web", `{"A":"2","B":"2"}`)
+	s.waitForText("stderr", "revision 4: sh: exit status 3")
+	stop()
+	if err := os.Remove(filepath.Join(s.dir, "broken")); err != nil {
+		t.Fatal(err)
+	}
+	start(s)
+	n.put(t, "web", "DB_HOST", "c")
+	s.wantRuns(runOf(1, 1100), runOf(2, 2), runOf(3, 3), runOf(4, 2), "5-0\n")
+
+	for _, test := range []struct {
+		args, state string
+		want        []string
+	}{
+		{"web DB_HOST", "", []string{"3-2\n", "5-0\n"}},
+		{"* DB_HOST", "", []string{"2-1\n", "3-2\n", "5-0\n"}},
+		{"w* -by ops", "1-1099\n", []string{runOf(3, 3), runOf(4, 2), "5-0\n"}},
+		{"", "3-1\n", []string{runOf(3, 3), runOf(4, 2), "5-0\n"}}, // written without the flag
+	} {
+		s := newShell(t, adminKey, n)
+		s.writeText("state", test.state)
+		start(s, strings.Fields(test.args)...)
+		s.wantRuns(test.want...)
+	}
+}
+
+// TestForwarderRevisionTrimmed checks that a revision which retention deletes after the stream has
+// sent it is reported and skipped, instead of being delivered in part or holding up the others.
+func TestForwarderRevisionTrimmed(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": 200} }).nodes[0]
+	n.fillKeys(t, "web", 600, "1")
+	fetching, trimmed := make(chan struct{}), make(chan struct{})
+	startFetch := sync.OnceFunc(func() { close(fetching) })
+	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
+		if r.URL.Query().Has("until") {
+			startFetch()
+			select {
+			case <-trimmed:
+			case <-r.Context().Done():
+			}
+		}
+	})
+	s := newShell(t, adminKey, proxy)
+	s.startForwarder("web", "-since", "0", "-per-revision", "--", "sh", "-c", receiveRuns)
+	select {
+	case <-fetching:
+	case <-time.After(waitTimeout):
+		t.Fatal("the revision was not fetched")
+	}
+	n.fillKeys(t, "web", 200, "2")
+	eventually(t, waitTimeout, func() error {
+		if events := n.auditLog(t, "web"); len(events) > 200 {
+			return fmt.Errorf("got %d events, want 200", len(events))
+		}
+		return nil
+	})
+	close(trimmed)
+	s.wantRuns(runOf(2, 200))
+	s.waitForText("stderr", "through revision 1; sh will miss")
 }
 
 // TestForwarderStateFile checks parsing of the state file, and that trimmed events are skipped.

@@ -660,19 +660,90 @@ func TestMigrationFromVault(t *testing.T) {
 	m.wantSecret("web", "PASSWORD", "beside")
 }
 
+func slackScript(t *testing.T) string {
+	return found(text(t, "docs/settings.md"), "(?s)```bash\n(#!/bin/sh\njq [^`]*SLACK_URL[^`]*)```")[0]
+}
+
+// TestManualSlackService validates the manual's unit, and runs its command as systemd would: with
+// only the environment file, and without a home directory. It is restarted after each change.
+func TestManualSlackService(t *testing.T) {
+	requireTool(t, "systemd-analyze")
+	t.Parallel()
+	messages := make(chan string, 100)
+	webhook, _ := newCountingServer(t, func(_ http.ResponseWriter, r *http.Request) {
+		var message struct{ Text string }
+		json.NewDecoder(r.Body).Decode(&message)
+		messages <- message.Text
+	})
+	n := startCluster(t, 1).nodes[0]
+	n.fillKeys(t, "staging", 63, "hunter2")
+	s := newShell(t, adminKey, n)
+	page := text(t, "docs/settings.md")
+	key := found(s.wantExit(0, "", found(page, "`confman (key add notify[^`]*)`")[0]), `(cm_\S+)`)[0]
+	fill := strings.NewReplacer("LINK", n.url+"/#key="+key, "WEBHOOK", webhook,
+		"/usr/bin/confman", executable(t), "/usr/local/bin/confman-notify", filepath.Join(s.dir, "notify"), "%S", s.dir)
+	env := strings.Fields(fill.Replace(found(page, "(?s)```ini\n(CONFMAN_URL=[^`]*)```")[0]))
+	unit := fill.Replace(found(page, "(?s)```ini\n(\\[Unit\\][^`]*)```")[0])
+	s.writeText("confman-notify.service", unit)
+	directory := found(unit, "StateDirectory=(.*)")[0]
+	err := errors.Join(os.WriteFile(filepath.Join(s.dir, "notify"), []byte(slackScript(t)), 0o700), os.Mkdir(filepath.Join(s.dir, directory), 0o700))
+	if err != nil {
+		t.Fatal(err)
+	}
+	verify := exec.Command("systemd-analyze", "verify", "--man=no", "--recursive-errors=no", filepath.Join(s.dir, "confman-notify.service"))
+	if out, err := verify.CombinedOutput(); err != nil || strings.Contains(string(out), "confman") {
+		t.Errorf("systemd-analyze verify: got %q, %v", out, err)
+	}
+
+	command := strings.Fields(found(unit, "ExecStart=(.*)")[0])
+	for i, test := range []struct {
+		line    string
+		phrases []string
+		keys    int
+	}{
+		{"copy staging production -y -m release", []string{"Revision 3", "ops@test", "release", "production KEY_000019", "43 more"}, 20},
+		{"rm production KEY_000001", []string{"Revision 4", "config.delete production KEY_000001"}, 1},
+	} {
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Env = append(env, "PATH="+os.Getenv("PATH"), "CONFMAN_NODE="+manualNode) // see TestMain
+		cmd.Stderr = t.Output()
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		stop := func() {
+			cmd.Process.Kill()
+			cmd.Wait()
+		}
+		defer stop()
+		s.waitForText(directory+"/position", fmt.Sprintf("^%d-", 2+i))
+		s.wantExit(0, "", test.line)
+		s.waitForText(directory+"/position", fmt.Sprintf("^%d-", 3+i))
+		stop()
+		if len(messages) != 1 {
+			t.Fatalf("%s: got %d messages, want 1", test.line, len(messages))
+		}
+		message := <-messages
+		mustContain(t, oneLine.Replace(message), test.phrases...)
+		if strings.Count(message, "KEY_") != test.keys || strings.Contains(message, "hunter2") {
+			t.Errorf("%s: got %q, want %d keys and no values", test.line, message, test.keys)
+		}
+	}
+}
+
 // TestManualSlack runs the manual's notification script against a webhook that accepts a message,
 // one that rejects it and one that never responds.
 func TestManualSlack(t *testing.T) {
 	t.Parallel()
-	script := found(text(t, "docs/settings.md"), "(?s)```bash\n(#!/bin/sh\njq [^`]*SLACK_URL[^`]*)```")[0]
+	script := slackScript(t)
 	if strings.Contains(script, "--json") {
 		t.Error("the script uses --json, which the curl of Ubuntu 22.04 lacks")
 	}
+	const want = "Revision 7 by ana\na &amp; \"b\"\nconfig.set web &lt;!channel&gt;"
 	webhook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var message struct{ Text string }
 		err := json.NewDecoder(r.Body).Decode(&message)
 		io.Copy(io.Discard, r.Body)
-		if err != nil || message.Text != `ana config.set web &lt;!channel&gt; a &amp; "b"` || r.Header.Get("Content-Type") != "application/json" {
+		if err != nil || message.Text != want || r.Header.Get("Content-Type") != "application/json" {
 			t.Errorf("the webhook got %q as %s, %v", message.Text, r.Header.Get("Content-Type"), err)
 		}
 		switch r.URL.Path {
@@ -692,7 +763,7 @@ func TestManualSlack(t *testing.T) {
 			cmd.Args[2] = strings.Replace(script, "--max-time 30", "--max-time 1", 1)
 		}
 		cmd.Env = append(os.Environ(), "SLACK_URL="+webhook.URL+path)
-		cmd.Stdin = strings.NewReader(`{"actor":"ana","action":"config.set","namespace":"web","key":"<!channel>","comment":"a & \"b\""}`)
+		cmd.Stdin = strings.NewReader(`{"revision":7,"actor":"ana","action":"config.set","namespace":"web","key":"<!channel>","comment":"a & \"b\""}`)
 		cmd.Run()
 		if cmd.ProcessState.ExitCode() != want {
 			t.Errorf("%s: got %v, want exit status %d", path, cmd.ProcessState, want)
