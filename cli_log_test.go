@@ -415,6 +415,7 @@ func TestLogAfterRetention(t *testing.T) {
 			t.Errorf("%s: got %d and %q, want a note about retention: %t", line, code, stderr, want)
 		}
 	}
+	s.wantExit(1, "", "diff old busy -who", "old@1", "busy@9") // an entry keeps its author
 }
 
 // TestFollowKeyFromOutage checks that -f waits for the server before it looks up the spelling of its key.

@@ -88,22 +88,29 @@ func promptOnTTY(question, choices string) (bool, error) {
 // formatDiff formats differences as "-" and "+" lines, without the values of secrets. If
 // hidePasswords is set, it also hides unencrypted values that may be passwords.
 func formatDiff(diffs []difference, hidePasswords bool) string {
-	mask := func(key string, e *entry) *entry {
+	var b strings.Builder
+	for _, d := range diffs {
+		before, after := d.formatSides(hidePasswords)
+		b.WriteString(before + after)
+	}
+	return b.String()
+}
+
+// formatSides returns the "-" and the "+" line of formatDiff. A missing side has none.
+func (d difference) formatSides(hidePasswords bool) (before, after string) {
+	mask := func(e *entry) *entry {
 		switch {
 		case e == nil:
 			return nil
-		case hidePasswords && mayBePassword(key, e.Value):
+		case hidePasswords && mayBePassword(d.Key, e.Value):
 			return &entry{Value: hiddenValue}
 		}
 		return &entry{Value: redact(e.Value)}
 	}
-	var b strings.Builder
-	for _, d := range diffs {
-		from, to := d.changedTypes()
-		b.WriteString(withComment(difference{Key: d.Key, From: mask(d.Key, d.From)}.text(), from))
-		b.WriteString(withComment(difference{Key: d.Key, To: mask(d.Key, d.To)}.text(), to))
-	}
-	return b.String()
+	from, to := d.changedTypes()
+	before = withComment(difference{Key: d.Key, From: mask(d.From)}.text(), from)
+	after = withComment(difference{Key: d.Key, To: mask(d.To)}.text(), to)
+	return before, after
 }
 
 // isUpdate reports whether the key exists on both sides of the difference.

@@ -304,7 +304,7 @@ func TestLayersAgree(t *testing.T) {
 		dotnet.delivery.dotnet = true
 		checkVariables("-env dotnet", layersFrom(dotnet, all...).commandEnv())
 		compared, _, _ := plain.mergedVariables()
-		check("diff", compared, true)
+		check("diff", typedValuesOf(plain.entriesOf(compared)), true)
 
 		files := []string{"a.env", "a.json", "appsettings.json", "a.yaml", "a.toml", "a.properties"}
 		if hasLevels {

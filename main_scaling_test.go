@@ -41,6 +41,10 @@ func BenchmarkScaling(b *testing.B) {
 		{"unshare/ruled-namespaces", 100, prepareRuled("unshare", "*", "ana", "-y")},
 		{"secrets/ruled-namespaces", 100, prepareRuled("secrets")},
 		{"set/keys", 10_000, prepareSet},
+		{"diff/keys", 1000, prepareDiff("a", "b")},
+		{"diff-who/keys", 1000, prepareDiff("a", "b", "-who")},
+		{"diff/deleted-keys", 1000, prepareDiff("a", "emptied")},
+		{"diff-who/deleted-keys", 1000, prepareDiff("a", "emptied", "-who")},
 		{"log-key/events", 20_000, prepareHistory("log", "web", "A")},
 		{"undo/events", 20_000, prepareHistory("undo", "web", "2", "-y")},
 		{"run/secrets", 50, prepareRun},
@@ -241,6 +245,27 @@ func prepareSet(b *testing.B, size int) func() time.Duration {
 	}
 }
 
+// prepareDiff compares namespaces. Every key differs between a and b, and all but one have been
+// deleted from emptied.
+func prepareDiff(args ...string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, s, _ := newScalingShell(b)
+		for _, ns := range []string{"a", "b", "emptied"} {
+			n.fillKeys(b, ns, size, ns)
+		}
+		n.request(b, "PUT", "/api/v1/config/emptied?raw", "KEY_000000=kept")
+		return func() time.Duration {
+			start := time.Now()
+			stdout := s.wantExit(1, "", "diff "+strings.Join(args, " "))
+			took := time.Since(start)
+			if got := strings.Count(stdout, args[1]+"@"); slices.Contains(args, "-who") && got != size {
+				b.Fatalf("got %d authors, want %d", got, size)
+			}
+			return took
+		}
+	}
+}
+
 // prepareHistory runs a command on the key A, which changed in revision 2, before all other events.
 // Only the first undo has anything to change, but each must find the revision.
 func prepareHistory(args ...string) func(*testing.B, int) func() time.Duration {
@@ -430,6 +455,25 @@ func TestScalingRequests(t *testing.T) {
 		s.timeCommand("\n", strings.Fields(line)...)
 		if urls := log.take(); regexp.MustCompile(unwanted).MatchString(urls) {
 			t.Errorf("confman %s: got a request for %s:\n%s", line, unwanted, urls)
+		}
+	}
+}
+
+// TestDiffWhoRequests checks that -who finds who has deleted many keys without a request for each,
+// and a few without reading the whole history.
+func TestDiffWhoRequests(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	n.fillKeys(t, "many", maxKeyLookups+2, "v")
+	n.fillKeys(t, "few", 3, "v")
+	n.fillKeys(t, "web", maxKeyLookups+2, "v")
+	n.request(t, "PUT", "/api/v1/config/web?raw", "KEY_000000=v")
+	proxy, log := newLoggingProxy(t, n, func(*http.Request) {})
+	s := newShell(t, adminKey, proxy)
+	for ns, want := range map[string][2]int{"many": {maxKeyLookups + 1, 0}, "few": {2, 2}} {
+		out := s.wantExit(1, "", "diff -who web "+ns)
+		if got := [2]int{strings.Count(out, "web@4"), strings.Count(log.take(), "key=")}; got != want {
+			t.Errorf("%s: got %d deletions and requests for a key, want %d", ns, got, want)
 		}
 	}
 }

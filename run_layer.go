@@ -28,6 +28,8 @@ type layer struct {
 	// In a cache file: the highest revision that its host had read from any cluster.
 	ClusterRevision uint64 `json:"clusterRevision,omitzero"`
 
+	fetched map[string]entry // Entries with their authors; nil if it comes from a cache
+
 	// Set by prepareLayer.
 	ns        string
 	delivery  delivery
@@ -101,7 +103,8 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 	if poll != nil && data.version.isBefore(known) { // only a quorum tells a lagging node from another cluster
 		return c.readLayer(ctx, ref, linearizable, nil)
 	}
-	return c.prepareLayer(ref, layer{Entries: data.typedValues(), ETag: data.version.etag, At: time.Now()}), nil
+	l := layer{Entries: data.typedValues(), ETag: data.version.etag, At: time.Now(), fetched: data.entries}
+	return c.prepareLayer(ref, l), nil
 }
 
 // prepareLayer completes a layer that was fetched or read from the cache. It sets Values to the
