@@ -120,7 +120,7 @@ func TestConsoleFields(t *testing.T) {
 		p.click("Generate")
 		generated := p.evalString(control("Value") + ".value")
 		edit("selectAll", command, "moveToEndOfDocument", "paste")
-		want(command+" and paste", `getDraft('`+ns+`', 'token').value`, strings.Repeat(generated, copies))
+		want(command+" and paste", `import('./console/changeset.js').then(m => m.pendingChange('`+ns+`', 'token').to.value)`, strings.Repeat(generated, copies))
 	}
 	p.click("Discard")
 

@@ -520,6 +520,9 @@ func TestConsoleDeliverNow(t *testing.T) {
 	p.checkView("delivery")
 	latest := n.put(t, ns, "LATE", "late").Revision
 	p.click("Deliver now in production")
+	p.waitText("ops@test changed LATE", "#dialog")
+	p.click("Review again")
+	p.waitReview()
 	p.waitText("LATE new late", ".diff-list")
 	if verdict := n.waitForRollout(t, ns, rolloutPaused, 1); verdict.layer(ns).Good >= cause {
 		t.Fatalf("got %+v before the second review", verdict)

@@ -70,7 +70,7 @@ const sets = new Map()
 /** Returns the tab's set for a namespace. */
 export const changesIn = ns => sets.get(ns) ?? sets.set(ns, new ChangeSet(ns)).get(ns)
 
-export const pendingSets = () => [...sets.values()].filter(({pending}) => pending.length > 0)
+export const pendingSets = () => [...sets.keys()].sort().map(changesIn).filter(({pending}) => pending.length > 0)
 
 /** Returns the tab's change to a key, if it differs from its base. */
 export function pendingChange(ns, key) {

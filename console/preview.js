@@ -102,14 +102,15 @@ async function previewBatch(ns, plan) {
   const isCopy = query.from && query.from.split('@')[0] !== ns
   const forCLI = isCopy ? await rowsNeedingEncryption(ns, body) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
-  const rows = skipRows(request, body.items, new Set([...exposed, ...forCLI])).map(mapRow).filter(Boolean)
+  const skipped = new Set([...exposed, ...forCLI].map(({key}) => key))
+  const rows = skipRows(request, body.items, skipped).map(mapRow).filter(Boolean)
   const lastRule = findNote(body, 'last-rule-removed'), temporary = findNote(body, 'temporary-source')
   const aboutSecrets = ['access-gained', 'access-lost', 'unlabelled', 'plaintext-refused']
     .map(code => findNote(body, code))
   const moot = [lastRule, temporary, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
   const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
   const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
-  const left = body.left ?? [], keys = new Set(rows.map(({key}) => key))
+  const left = body.left ?? []
   return {
     request, rows, left,
     notes: [
@@ -120,18 +121,18 @@ async function previewBatch(ns, plan) {
       forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
       rows.length > 1 && h('p.muted', summarize(rows)),
     ],
-    temporaryKeys: [...temporaryKeys, ...temporary?.keys.filter(key => keys.has(key)) ?? []],
+    temporaryKeys: [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
     emptyText: left.length ? 'Nothing to undo.' : undefined,
     refusal: lastRule && lastRuleHelp(lastRule.keys),
   }
 }
 
-/** Makes the request of a copy or a restore leave out some rows, and returns the others. */
+/** Makes the request of a copy or a restore leave out some keys, and returns the other rows. */
 function skipRows(request, all, skipped) {
   if (!skipped.size) return all
-  const rows = all.filter(row => !skipped.has(row))
+  const rows = all.filter(({key}) => !skipped.has(key))
   if (request.method === 'PATCH') {
-    request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
+    request.body = {...request.body, ...Object.fromEntries([...skipped].map(key => [key, null]))}
   } else {
     request.query.key = rows.map(({key}) => key)
   }
