@@ -147,7 +147,11 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 	file = newEncryptedFile(current, f.values(), f.types(), resolved.keys)
 	file.retypesSecrets = f.typ != ""
 	for name := range file.values { // an empty value may stand for a null
-		file.values[name] = resolved.values[resolved.keys[name]].Value
+		v := resolved.values[resolved.keys[name]]
+		file.values[name] = v.Value
+		if v.isNull() {
+			file.types[name] = v.Type
+		}
 	}
 	if file.replacements, err = c.encryptSelected(ctx, f.ns, file, selected); err != nil {
 		return file, err

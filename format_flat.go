@@ -258,7 +258,7 @@ func marshalMap(values map[string]typedValue) []byte {
 }
 
 // jsonValue encodes a value for marshalMap: verbatim if PATCH would restore the same value and
-// type from it, and as a string otherwise.
+// type from it, and as a string otherwise. A null would delete its key, so it is empty, as in .env.
 func jsonValue(e typedValue) jsontext.Value {
 	text := jsontext.Value(e.Value)
 	typeMatches := e.Type != "string" && e.Type == inferType(text.Kind())
@@ -267,6 +267,6 @@ func jsonValue(e typedValue) jsontext.Value {
 	if roundTrips && findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
 		return text
 	}
-	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
+	quoted, _ := json.Marshal(e.text()) // cannot fail: it is valid UTF-8
 	return quoted
 }

@@ -65,7 +65,7 @@ func TestDryRun(t *testing.T) {
 }
 
 // TestMapRoundTrip checks that sending the output of ?map to PATCH preserves every value. A value
-// whose type JSON cannot express becomes a string.
+// whose type JSON cannot express becomes a string, and a null an empty one.
 func TestMapRoundTrip(t *testing.T) {
 	t.Parallel()
 	r, n := seededRand(t), sharedNode(t)
@@ -85,7 +85,7 @@ func TestMapRoundTrip(t *testing.T) {
 	object := n.request(t, "GET", "/api/v1/config/map-a?map&consistent", "")
 	n.patch(t, "map-b", string(object.body))
 	for _, d := range decodeDiff(t, n.request(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
-		if d.From == nil || d.To == nil || d.From.Value != d.To.Value || d.From.Type != "string" {
+		if d.From == nil || d.To == nil || d.From.Value != (typedValue{d.To.Value, d.To.Type}).text() || d.From.Type != "string" {
 			t.Errorf("%s: got %+v after the round trip, want the value of %+v", d.Key, d.From, d.To)
 		}
 	}
