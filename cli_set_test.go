@@ -6,6 +6,7 @@ package main
 import (
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -16,6 +17,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -460,7 +462,10 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 					n.delete(t, ns, other)
 				}
 			}
-			n.put(t, ns, key, value)
+			// Only Consul's API adds the second spelling of a setting.
+			if resp := n.request(t, "PUT", "/v1/kv/"+ns+"/"+key, value); resp.status != http.StatusOK {
+				t.Fatal(resp)
+			}
 		}
 		existing := read()
 		text, err := formatEnvFile(randomSettings(), false)
@@ -485,7 +490,15 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		w, _ := p.request()
-		if result, err := client.writeSettings(t.Context(), w); err != nil || int(result.Changed) != len(p.differences) {
+		result, err := client.writeSettings(t.Context(), w)
+		addsHiddenKey := slices.ContainsFunc(p.differences, func(d difference) bool {
+			_, hasOwner := p.desired[envName(d.Key)]
+			return d.From == nil && hasOwner && hides(envName(d.Key), d.Key)
+		})
+		if addsHiddenKey && errors.Is(err, errConflict) {
+			continue
+		}
+		if err != nil || int(result.Changed) != len(p.differences) {
 			t.Fatalf("%q over %q: got %+v, %v; want %d changes", text, existing, result, err, len(p.differences))
 		}
 		changed++

@@ -1,5 +1,5 @@
-// This file defines when two keys name the same setting, and merges the layers of a document by
-// that identity. Variables merge by name instead; see format_variables.go.
+// This file merges the layers of a document, by the settingID of their keys. Variables merge by name
+// instead; see format_variables.go.
 
 package main
 
@@ -18,59 +18,10 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-var settingSeparators = strings.NewReplacer(".", "/", ":", "/")
-
-// settingID returns the same string for keys that name the same setting. Spring reads a/b and a.b
-// as one property, and .NET a/b and a:b.
-func settingID(key string) string { return settingSeparators.Replace(key) }
-
-// hasLevels reports whether a key has a separator, and so has other spellings.
-func hasLevels(key string) bool { return strings.Contains(dotnetID(key), "/") }
-
 // isDotnetFile reports whether .NET reads a file, and so ignores the letter case of its keys.
 func isDotnetFile(path string) bool {
 	matches, _ := filepath.Match("appsettings*.json", strings.ToLower(filepath.Base(path)))
 	return matches
-}
-
-// groupKeys returns the keys of a map by their id, in order.
-func groupKeys[V any](values map[string]V, id func(string) string) map[string][]string {
-	groups := map[string][]string{}
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		groups[id(key)] = append(groups[id(key)], key)
-	}
-	return groups
-}
-
-// respell returns, for each key of over that base spells differently, the key of base. An exact
-// match comes first. It is a conflict if a key could mean two, or two keys could mean one.
-func respell[V any](base, over map[string]V, id func(string) string) (map[string]string, error) {
-	spellings := map[string]string{}
-	claimed := map[string]string{}
-	candidates := groupKeys(base, id)
-	for _, key := range slices.Sorted(maps.Keys(over)) {
-		if _, exact := base[key]; exact {
-			continue
-		}
-		found := slices.DeleteFunc(slices.Clone(candidates[id(key)]), func(other string) bool {
-			_, exact := over[other]
-			return exact
-		})
-		switch {
-		case len(found) == 0:
-		case len(found) > 1:
-			return nil, ambiguousKeyError(key, found)
-		case claimed[found[0]] != "":
-			return nil, errConflict.quotef("%s and %s both refer to the key %s; remove one", claimed[found[0]], key, found[0])
-		default:
-			spellings[key], claimed[found[0]] = found[0], key
-		}
-	}
-	return spellings, nil
-}
-
-func ambiguousKeyError(key string, found []string) error {
-	return errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other", key, found[0], found[1])
 }
 
 // A layerValue is a value in a merge, with its origin.

@@ -425,7 +425,7 @@ func TestProposedSecrets(t *testing.T) {
 		bo.wantExit(1, "", "approve "+id, "DB_PASSWORD")
 	}
 	n.wantFindings(t, proposeValues(map[string]string{"DB_PASSWORD": second.Value + "\n"}), "DB_PASSWORD: reused")
-	n.wantFindings(t, proposeValues(map[string]string{"db/password": first.Value}), "db/password: older rotate")
+	n.wantFindings(t, proposeValues(map[string]string{"db_password": first.Value}), "db_password: older rotate")
 	third := n.proposal(t, rotation).Changes[0].To.Value
 	n.wantFindings(t, proposeValues(map[string]string{"A": third, "B": third}), "A: reused; B: reused")
 

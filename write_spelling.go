@@ -1,0 +1,147 @@
+// This file keeps a write from giving a setting a second key, when applications would get only one
+// of them. format_spelling.go defines such twins.
+
+package main
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// checkSpellings refuses a write that adds the twin of a key that stays. A write may add both, and a
+// restore may reunite them. Where both exist, either may change, because re-encryption needs that.
+// No write of a twin is in progress; see twinLocks.
+func (s *server) checkSpellings(p *pendingWrite) error {
+	if p.mayAddTwins || p.cmd.Changes == nil {
+		return nil
+	}
+	find := func(v *view) []twinKeys {
+		return slices.DeleteFunc(v.addedTwins(p.cmd), func(t twinKeys) bool {
+			return p.origin.isRestore && v.wereTogether(p.cmd.NS, t)
+		})
+	}
+	found, err := inView(s.store, find)
+	if err != nil || len(found) == 0 {
+		return err
+	}
+	if err := s.awaitReadIndex(p.ctx, noBarrier); err != nil { // a deposed leader may have missed a deletion
+		return err
+	}
+	if found, err = inView(s.store, find); err != nil || len(found) == 0 {
+		return err
+	}
+
+	if !p.isDryRun() || !p.isCopy {
+		return errConflict.quotef("%s is the same setting as the existing key %s, and applications would get only one; "+
+			"write to %[2]s instead, or rename it", truncate(found[0].added, 100), truncate(found[0].stored, 100))
+	}
+	var keys, pairs []string
+	for _, t := range found {
+		keys, pairs = append(keys, t.added, t.stored), append(pairs, t.added+" as "+t.stored)
+	}
+	p.notes.addNote(codeVariableCollision, keys,
+		"this copy will be refused, because the target has the same setting in another spelling: "+joinKeys(pairs))
+	return nil
+}
+
+// twinKeys are a new key, and the stored key of the same setting.
+type twinKeys struct{ added, stored string }
+
+// addedTwins returns the keys that cmd adds next to their twins.
+func (v *view) addedTwins(cmd *command) (found []twinKeys) {
+	added, isDeleted := variableIndex{}, map[string]bool{}
+	for _, ch := range cmd.Changes {
+		if ch.Value == nil {
+			isDeleted[ch.Key] = true
+		} else if v.get(bucketEntries, entryKey(cmd.NS, ch.Key)) == nil {
+			added.add(ch.Key)
+		}
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	for r := range v.entriesByVariable(cmd.NS, slices.Collect(maps.Keys(added))) {
+		for _, key := range added[envName(r.name())] {
+			if areTwins(key, r.name()) && !isDeleted[r.name()] {
+				found = append(found, twinKeys{key, r.name()})
+			}
+		}
+	}
+	return found
+}
+
+// wereTogether reports whether the stored key existed when the added one was last deleted.
+func (v *view) wereTogether(ns string, t twinKeys) bool {
+	deletion := v.modRevision(ns, t.added)
+	r, err := v.recordAt(ns, t.stored, max(deletion, 1)-1)
+	return err == nil && r != nil // no restore reaches a revision that has been trimmed
+}
+
+// twinLocks makes a write wait for the earlier ones that set the twins of its keys, so that
+// checkSpellings sees their result. All other writes that share a namespaceLock stay concurrent.
+type twinLocks struct {
+	mu      sync.Mutex                   // guards holders
+	holders map[twinSide][]chan struct{} // each is closed on release
+}
+
+// A twinSide stands for either the key that is spelled like a variable, or all keys that it hides.
+type twinSide struct {
+	ns, variable string
+	isHidden     bool
+}
+
+// lock locks the keys that cmd sets, or fails at the deadline.
+func (ls *twinLocks) lock(cmd *command, deadline time.Time) (unlock func(), err error) {
+	sides := map[twinSide]bool{}
+	for _, ch := range cmd.Changes {
+		name := envName(ch.Key)
+		canHaveTwin := name == ch.Key || hides(name, ch.Key)
+		if ch.Value != nil && canHaveTwin {
+			sides[twinSide{cmd.NS, name, name != ch.Key}] = true
+		}
+	}
+	released := make(chan struct{})
+	earlier := ls.add(sides, released)
+	unlock = func() {
+		ls.remove(sides, released)
+		close(released)
+	}
+	for _, other := range earlier {
+		select {
+		case <-other:
+		case <-time.After(time.Until(deadline)):
+			unlock()
+			return nil, errRequestExpired
+		}
+	}
+	return unlock, nil
+}
+
+// add adds a holder of sides, and returns the earlier holders of the opposite ones.
+func (ls *twinLocks) add(sides map[twinSide]bool, holder chan struct{}) (earlier []chan struct{}) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if ls.holders == nil {
+		ls.holders = map[twinSide][]chan struct{}{}
+	}
+	for side := range sides {
+		earlier = append(earlier, ls.holders[twinSide{side.ns, side.variable, !side.isHidden}]...)
+	}
+	for side := range sides {
+		ls.holders[side] = append(ls.holders[side], holder)
+	}
+	return earlier
+}
+
+func (ls *twinLocks) remove(sides map[twinSide]bool, holder chan struct{}) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	for side := range sides {
+		ls.holders[side] = slices.DeleteFunc(ls.holders[side], func(other chan struct{}) bool { return other == holder })
+		if len(ls.holders[side]) == 0 {
+			delete(ls.holders, side)
+		}
+	}
+}
