@@ -305,26 +305,8 @@ func TestNamespacePatterns(t *testing.T) {
 	if !(apiKey{Name: "ana"}).fitsFormat1() || (apiKey{Name: "ana@acme.com"}).fitsFormat1() {
 		t.Error("want a plain key name to fit format 1, and an email address not to")
 	}
-	for _, tc := range []struct {
-		namespaces []string
-		yes, no    string
-	}{
-		{nil, "a prod Z.9", ""},
-		{[]string{"prod"}, "prod", "prod2 pro Prod prod-eu xprod"},
-		{[]string{"team-*"}, "team- team-a team-a.b", "team Team-a ateam-a"},
-		{[]string{"prod", "team-*"}, "prod team-x", "product team"},
-		{[]string{"*"}, "a prod", ""},
-		{[]string{"*-prod"}, "a-prod -prod a-b-prod", "prod a-prod2 aprod"},
-		{[]string{"team-*-prod"}, "team-a-prod team--prod", "team-prod team-a-prod-b xteam-a-prod"},
-		{[]string{}, "", "a prod"}, // not allowed in a configuration file
-	} {
-		for want, names := range map[bool]string{true: tc.yes, false: tc.no} {
-			for _, ns := range strings.Fields(names) {
-				if patterns(tc.namespaces).match(ns) != want {
-					t.Errorf("%q.match(%q) = %t, want %t", tc.namespaces, ns, !want, want)
-				}
-			}
-		}
+	if !patterns(nil).match("prod") || (patterns{}).match("prod") { // testdata/conventions.txt has the other cases
+		t.Error("want a nil list to match every namespace, and an empty one none")
 	}
 }
 

@@ -7,6 +7,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io/fs"
 	"os"
@@ -14,6 +15,40 @@ import (
 	"strings"
 	"testing"
 )
+
+// TestConsoleConventions checks the web UI against the cases of TestConventions.
+func TestConsoleConventions(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), consoleCluster(t).nodes[0]
+	cases := loadConventions(t)
+	encoded, err := json.Marshal(cases)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const script = `Promise.all([import('./console/services.js'), import('./console/state.js')]).then(([names, access]) => {
+		const checks = {reader: access.canRead, proposer: access.canPropose, approver: access.canApprove, admin: access.canWrite}
+		const rules = {
+			can(role, list, need, ns) {
+				access.state.me = {grants: [{role, namespaces: list === 'all' ? null : list.split(',')}]}
+				access.state.namespaces = new Map([[ns, {path: ns}]])
+				return checks[need](ns)
+			},
+			matches: names.matchesPattern, overlap: names.patternsOverlap,
+			variable: names.variableName, spelling: names.spellingID, finds: names.isSpelledIn,
+		}
+		const {me, namespaces} = access.state
+		const results = %s.map(({Rule, Args}) => rules[Rule](...Args))
+		Object.assign(access.state, {me, namespaces})
+		return results.join('\n')
+	})`
+	results := strings.Split(b.openSignedIn(n, adminKey, "").evalString(fmt.Sprintf(script, encoded)), "\n")
+	if len(results) != len(cases) {
+		t.Fatalf("got %d results, want %d", len(results), len(cases))
+	}
+	for i, c := range cases {
+		c.check(t, results[i])
+	}
+}
 
 // filesWithText returns the files under dir that contain an ASCII text, as UTF-8 or UTF-16.
 func filesWithText(t *testing.T, dir, text string) (paths []string) {

@@ -148,8 +148,15 @@ export function patternsOverlap(a, b) {
 /** Returns the name of a key as an environment variable. */
 export const variableName = key => key.replace(/[^A-Za-z0-9]/gu, '_').toUpperCase().replace(/^\d/, '_$&')
 
-/** Returns the same text for the spellings of a key, such as server/port and SERVER_PORT. */
-export const spellingID = key => key.toUpperCase().replace(/[/.:-]/g, '_')
+/**
+ * Returns the same text for the spellings of a key, such as server/port and SERVER_PORT: its
+ * variable name, but with the characters that are not ASCII. See format_spelling.go.
+ */
+export const spellingID = key => key.replace(/(\p{ASCII}+)|./gsu, (text, ascii) => {
+  const upper = text.toUpperCase()
+  if (ascii) return upper.replace(/[^A-Z0-9]/g, '_')
+  return /^\P{ASCII}$/u.test(upper) ? upper : text // ß would become SS
+}).replace(/^\d/, '_$&')
 
 /**
  * Reports whether a lowercase word is part of any spelling of a key, as the server's search does.
