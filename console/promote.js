@@ -46,8 +46,10 @@ function planPromotion(sources, targets, secrets) {
   const taken = new Set()
   return sources.flatMap(source => {
     const spellings = bySpelling.get(spellingID(source.key)) ?? []
-    const base = spellings.find(({key}) => key === source.key) ??
-      spellings.find(({key}) => !sourceKeys.has(key) && !taken.has(key)) ?? null
+    const free = spellings.filter(({key}) => !sourceKeys.has(key) && !taken.has(key))
+    // Where the target has both db/pool and DB_POOL, applications get only the latter.
+    const owner = /^\d|\W/.test(source.key) && free.find(({key}) => key === variableName(source.key))
+    const base = owner || spellings.find(({key}) => key === source.key) || free[0] || null
     const key = base?.key ?? source.key, common = {key, source, base}
     taken.add(key)
     if (isSealed(source.value) || (base ? isSealed(base.value) : secrets.has(variableName(key)))) {
