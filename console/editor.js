@@ -177,8 +177,10 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   function update() {
     const isNewText = key !== recipientsKey && !isFitted && control.value !== original?.value
     if (!isSecretChosen) secret.checked = isNewText && looksLikePassword(key, control.value)
-    self.change = toChange()
-    set.put([[key, self.change]])
+    if (self.change || !isUnchanged(toChange())) {
+      self.change = toChange()
+      set.put([[key, self.change]])
+    }
     fill(rejection)
     validate()
   }
@@ -195,7 +197,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     get isEmptySecret() { return secret.checked && !control.value },
     get isSecret() { return secret.checked },
     /** Stores the input even if the user has typed nothing, as for an empty setting. */
-    include() { if (self.change || !isIdle() && !isUnchanged(toChange())) update() },
+    include() { if (!isIdle()) update() },
     element: h('div.editor',
       pair && callout('info', 'This is the new name of ', mono(pair), '. The rename is not saved yet.'),
       h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format, tools),

@@ -7,7 +7,7 @@ import {isConfigEvent} from './store.js'
 import {quiet, configPath, send, previewWrite, get, findNote, ifMissing} from './api.js'
 import {callout, openDialog, cancelButton, submitButton} from './components.js'
 import {watchUser} from './state.js'
-import {isSealed} from './services.js'
+import {isSealed, spellOverride} from './services.js'
 import {ago, count, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -162,8 +162,10 @@ export async function lastChanges(ns, keys) {
   return histories.map(response => response?.body.items.find(isConfigEvent)).filter(Boolean)
 }
 
-export const describeChange = ({actor, key, newValue, timestamp}) =>
-  [h('b', actor), newValue === null ? ' deleted ' : ' changed ', mono(key), timestamp && [' ', ago(timestamp)]]
+export const describeChange = ({actor, key, newValue, timestamp, comment}) => [
+  h('b', actor), newValue === null ? ' deleted ' : ' changed ', mono(key), timestamp && [' ', ago(timestamp)],
+  comment && ` (“${spellOverride(comment)}”)`,
+]
 
 /** Reports who last changed each key that an undo skips. */
 async function explainSkipped(ns, keys) {
