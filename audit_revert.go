@@ -437,6 +437,11 @@ func (v *view) checkStaysTemporary(w write, ns string, keys []string, extras *re
 	return &problem{kind: errConflict, code: codeTemporarySource, quotesInput: true, detail: "nothing was changed, because " + text}
 }
 
+// checkRenamesStayTemporary is checkStaysTemporary for the keys that changes rename.
+func (v *view) checkRenamesStayTemporary(w write, ns string, changes []change, extras *responseExtras) error {
+	return v.checkStaysTemporary(w, ns, slices.Collect(maps.Values(v.movedValues(ns, changes))), extras)
+}
+
 // copiedKeys returns the keys to which the changes of a copy give a value that the source still has.
 // An override counts if it is a secret, because it may be that value encrypted again.
 func (v *view) copiedKeys(source nsRevision, target string, changes []change) (keys []string) {
