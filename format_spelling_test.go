@@ -146,6 +146,12 @@ func (m *spellingModel) write(ns, other string, setting int, value string) {
 		way = m.r.IntN(5)
 	}
 	values := m.values[ns]
+	copyRefusal := "" // a copy must not add one fee next to the other
+	for _, fees := range [][2]int{{firstFee, firstFee + 1}, {firstFee + 1, firstFee}} {
+		if values[fees[0]] != "" && m.values[other][fees[1]] != "" {
+			copyRefusal = modelSettings[firstFee].variable
+		}
+	}
 	switch way {
 	case 0:
 		refusal := ""
@@ -163,13 +169,13 @@ func (m *spellingModel) write(ns, other string, setting int, value string) {
 			if m.run(key, "", "copy", other, ns, key, "-y") {
 				m.failf("copied a key that the source lacks")
 			}
-		} else {
-			m.run("", "", "copy", other, ns, key, "-y")
+		} else if m.run(copyRefusal, "", "copy", other, ns, key, "-y") {
 			values[setting] = source
 		}
 	case 3:
-		m.run("", "", "copy", other, ns, "-y")
-		maps.Copy(values, m.values[other])
+		if m.run(copyRefusal, "", "copy", other, ns, "-y") {
+			maps.Copy(values, m.values[other])
+		}
 	case 4:
 		values[setting] = value
 		file := map[string]string{"NAME": "shop"}
