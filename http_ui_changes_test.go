@@ -1,0 +1,763 @@
+//go:build integration
+
+// Tests that the web UI saves what its user has reviewed, and nothing else. They use only the page
+// and the HTTP API. http_ui_model_test.go plays random sequences of the same steps.
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"filippo.io/age"
+)
+
+// A team is a node and a browser that subtests share. The user of the browser is the admin, and ana
+// is a second user who writes through the API.
+type team struct {
+	cluster  *cluster
+	browser  *browser
+	anaKey   string
+	identity *age.X25519Identity // decrypts every secret
+	services int
+}
+
+func newTeam(t *testing.T) *team {
+	tm := &team{cluster: startCluster(t, 1), browser: openBrowser(t), identity: newIdentity(t)}
+	tm.anaKey = tm.cluster.putAPIKey("ana", `{"role":"admin"}`)
+	return tm
+}
+
+// A desk is one subtest's tab, and a service of its own.
+type desk struct {
+	*tab
+	t                           *testing.T
+	team                        *team
+	n                           *node
+	service, dev, staging, prod string
+	checked                     uint64 // the last revision of prod that newRevisions has passed
+}
+
+// run runs a subtest in which production has HOST=db, POOL=20 and ZONE=eu.
+func (tm *team) run(t *testing.T, name string, test func(d *desk)) {
+	t.Run(name, func(t *testing.T) {
+		tm.browser.lend(t)
+		tm.services++
+		s := fmt.Sprint("shop", tm.services)
+		d := &desk{t: t, team: tm, n: tm.cluster.nodes[0], service: s, dev: s + "-dev", staging: s + "-staging", prod: s + "-production"}
+		d.anaWrites(d.prod, fmt.Sprintf(`{"HOST":"db","POOL":"20","ZONE":"eu",%q:%q}`, recipientsKey, tm.identity.Recipient()))
+		for _, ns := range []string{d.dev, d.staging} {
+			d.anaWrites(ns, fmt.Sprintf(`{%q:%q}`, recipientsKey, tm.identity.Recipient()))
+		}
+		d.tab = tm.browser.openSignedIn(d.n, adminKey, "")
+		d.allowErrors("412")
+		test(d)
+	})
+}
+
+// anaWrites patches a namespace as the second user. target may end in a query.
+func (d *desk) anaWrites(target, patch string) {
+	d.t.Helper()
+	if resp := mustDo(d.t, "PATCH", d.n.url+"/api/v1/config/"+target, d.team.anaKey, patch); resp.status != http.StatusOK {
+		d.t.Fatalf("PATCH %s: %v", target, resp)
+	}
+}
+
+// A shownRow is a change to one key, as a review shows it or the audit log records it.
+type shownRow struct{ Key, From, To string }
+
+// These stand for a side of a shownRow. The audit log's secrets are followed by their plaintext.
+const (
+	absentSide = "(absent)"
+	secretSide = "(secret)"
+)
+
+// describeRows returns a text such as "HOST: db > db2, ZONE: eu > (absent)".
+func describeRows(rows []shownRow) string {
+	var parts []string
+	for _, row := range rows {
+		parts = append(parts, fmt.Sprintf("%s: %s > %s", row.Key, row.From, row.To))
+	}
+	slices.Sort(parts)
+	return strings.Join(parts, ", ")
+}
+
+// reviewed returns the rows of the open review, whose values must be short.
+func (d *desk) reviewed() string {
+	d.t.Helper()
+	d.waitReview()
+	var rows []shownRow
+	text := d.evalString(fmt.Sprintf(`JSON.stringify([...document.querySelectorAll('#dialog .diff-row')].map(row => {
+		const side = tag => row.querySelector(tag)?.textContent.replace(/^\(?secret\b.*/, %q) ?? %q
+		return {key: row.querySelector('.key').textContent, from: side('del'), to: side('ins')}
+	}))`, secretSide, absentSide))
+	if err := json.Unmarshal([]byte(text), &rows); err != nil {
+		d.t.Fatal(err)
+	}
+	return describeRows(slices.DeleteFunc(rows, func(row shownRow) bool { return row.Key == recipientsKey }))
+}
+
+// A tabRevision is a revision that the tab has written.
+type tabRevision struct{ rows, comment string }
+
+// newRevisions returns what the tab has written to production since the last call.
+func (d *desk) newRevisions() (revisions []tabRevision) {
+	d.t.Helper()
+	side := func(value *string) string {
+		if value == nil {
+			return absentSide
+		}
+		if text, ok := openWith(d.team.identity, *value); ok {
+			return secretSide + text
+		}
+		return *value
+	}
+	rows, comments := map[uint64][]shownRow{}, map[uint64]string{}
+	for _, e := range d.n.auditLog(d.t, d.prod) {
+		if e.Revision > d.checked && e.Actor != "ana" && strings.HasPrefix(e.Action, "config") && e.Key != recipientsKey {
+			rows[e.Revision] = append(rows[e.Revision], shownRow{e.Key, side(e.OldValue), side(e.NewValue)})
+			comments[e.Revision] = e.Comment
+		}
+	}
+	for _, revision := range slices.Sorted(maps.Keys(rows)) {
+		revisions = append(revisions, tabRevision{describeRows(rows[revision]), comments[revision]})
+		d.checked = revision
+	}
+	return revisions
+}
+
+// wantReview checks the rows of the open review.
+func (d *desk) wantReview(want string) {
+	d.t.Helper()
+	if got := d.reviewed(); got != want {
+		d.t.Fatalf("got the review %q, want %q", got, want)
+	}
+}
+
+// wantSaved confirms the open review, and checks that the tab has written nothing else. The comment
+// tells this confirmation from an earlier, accidental one.
+func (d *desk) wantSaved(rows string) {
+	d.t.Helper()
+	d.wantReview(rows)
+	d.fill("Comment", "confirmed")
+	d.confirm()
+	if got, want := d.newRevisions(), []tabRevision{{rows, "confirmed"}}; !slices.Equal(got, want) {
+		d.t.Fatalf("got the revisions %q, want %q", got, want)
+	}
+}
+
+// wantUnconfirmed checks that the open review is neither saving nor saved.
+func (d *desk) wantUnconfirmed() {
+	d.t.Helper()
+	if d.evalString(`$('dialog').open && $('save')?.disabled === false`) != "true" {
+		d.t.Fatal("the review was confirmed without a separate gesture")
+	}
+}
+
+// waitUnsaved waits until the tab counts n unsaved changes.
+func (d *desk) waitUnsaved(n int) {
+	d.t.Helper()
+	d.waitFor(fmt.Sprintf(`Number(/(\d+) unsaved/.exec($('drafts').innerText)?.[1] ?? 0) === %d`, n))
+}
+
+// edit opens a key of production, and replaces its value.
+func (d *desk) edit(key, value string) {
+	d.t.Helper()
+	d.visit("#/" + d.prod + "/" + key)
+	d.fill("Value", value)
+}
+
+// focusEnd puts the cursor at the end of the editor's value.
+func (d *desk) focusEnd() {
+	d.t.Helper()
+	d.evalString(`(e => { e.focus(); e.setSelectionRange(e.value.length, e.value.length) })(` + control("Value") + `)`)
+}
+
+// addSetting names a new key of production, and waits for its editor.
+func (d *desk) addSetting(key string) {
+	d.t.Helper()
+	d.click("New setting")
+	d.fill("Namespace", d.prod)
+	d.fill("Key", key)
+	d.click("Next")
+	d.waitText(key, "#panel:not([inert]) h2")
+}
+
+// rename asks to rename the open setting.
+func (d *desk) rename(to string) {
+	d.t.Helper()
+	d.click("Rename…")
+	d.fill("New key", to)
+	d.click("Review")
+}
+
+// promote selects exactly these keys in the matrix, and opens their promotion to production.
+func (d *desk) promote(from string, keys ...string) {
+	d.t.Helper()
+	if matrix := "#/-/service/" + d.service; !strings.HasPrefix(d.evalString(`location.hash`), matrix) {
+		d.visit(matrix)
+	}
+	if d.evalString(`$('selection').innerText.includes('selected')`) == "true" {
+		d.click("Clear")
+	}
+	for _, key := range keys {
+		d.click("Select " + key)
+	}
+	d.choose("Promote from", from)
+	d.choose("Promote to", d.prod)
+	d.click("Promote…")
+	d.waitText("Promote from "+from, "#dialog-title")
+}
+
+// cancel clicks Cancel, and waits for the dialog to close.
+func (d *desk) cancel() {
+	d.t.Helper()
+	d.click("Cancel")
+	d.waitFor(`!$('dialog').open`)
+}
+
+// isConflictJS is true while a conflict is shown.
+const isConflictJS = `$('dialog').open && $('dialog-title').innerText.includes('Conflict')`
+
+// wantConflict waits for a conflict. It must name the key and the person where the user sees them
+// without scrolling, and have no button that saves.
+func (d *desk) wantConflict(key, person string) {
+	d.t.Helper()
+	d.waitFor(isConflictJS)
+	inView := d.evalString(`[...document.querySelectorAll('#dialog-title, .dialog-body > :first-child')].filter(e => {
+		const {left, top, bottom} = e.getBoundingClientRect()
+		return [top + 4, bottom - 4].every(y => e.contains(document.elementFromPoint(left + 12, y)))
+	}).map(e => e.innerText).join(' ')`)
+	if !strings.Contains(inView, key) || !strings.Contains(inView, person) {
+		d.t.Fatalf("got %q at the top of the conflict, want %s and %s", inView, key, person)
+	}
+	if d.evalString(`!!$('save')`) == "true" {
+		d.t.Fatal("the conflict has a Save button")
+	}
+}
+
+// numberedKeys returns n keys, and a patch that sets them all to a value.
+func numberedKeys(n int, value string) (keys []string, patch string) {
+	var fields []string
+	for i := range n {
+		keys = append(keys, fmt.Sprintf("K%03d", i))
+		fields = append(fields, fmt.Sprintf("%q:%q", keys[i], value))
+	}
+	return keys, "{" + strings.Join(fields, ",") + "}"
+}
+
+// reviewImport opens the review of an import into production.
+func (d *desk) reviewImport(format, text string) {
+	d.t.Helper()
+	d.visit("#/-/import/" + d.prod)
+	d.fillAtOnce("Settings to import", text)
+	d.choose("Format", format)
+	d.click("Review")
+	d.waitReview()
+}
+
+// chooseFile gives a file to the import page, and waits until it has been read.
+func (d *desk) chooseFile(name, text string) {
+	d.t.Helper()
+	d.evalString(fmt.Sprintf(`(input => {
+		const files = new DataTransfer()
+		files.items.add(new File([%s], %s))
+		input.files = files.files
+		input.dispatchEvent(new Event('change'))
+	})(%s)`, jsString(text), jsString(name), control("File")))
+	d.waitFor(control("Settings to import") + `.value === ` + jsString(text))
+}
+
+func (d *desk) wantFormat(want string) {
+	d.t.Helper()
+	if got := d.evalString(control("Format") + `.value`); got != want {
+		d.t.Fatalf("got the format %q, want %q", got, want)
+	}
+}
+
+// TestConsoleChangeSet checks that edits, deletions, renames and promotions reach a review exactly
+// if the user has made and not cancelled them.
+func TestConsoleChangeSet(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t)
+
+	tm.run(t, "cancelled promotion", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"5","DEBUG":"on"}`)
+		d.anaWrites(d.staging, `{"POOL":"10"}`)
+		d.promote(d.dev, "POOL", "DEBUG")
+		d.click("Review")
+		d.wantReview("DEBUG: (absent) > on, POOL: 20 > 5")
+		d.cancel()
+		d.promote(d.staging, "POOL")
+		d.click("Review")
+		d.wantSaved("POOL: 20 > 10")
+		d.waitUnsaved(0)
+	})
+
+	tm.run(t, "promotion beside edits", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"5"}`)
+		d.edit("HOST", "db2")
+		d.edit("POOL", "21")
+		d.promote(d.dev, "POOL")
+		d.fill("Value of POOL", "6")
+		d.click("Review")
+		d.wantReview("POOL: 20 > 6")
+		d.click("Back")
+		d.click("Review")
+		d.wantReview("POOL: 20 > 6")
+		d.closeDialog() // Escape keeps the selection and what was typed
+		d.click("Promote…")
+		d.waitText("Promote from", "#dialog-title")
+		d.click("Review")
+		d.wantSaved("POOL: 20 > 6")
+		d.waitFor(`$('selection').innerText === ''`)
+		d.click("Review changes")
+		d.click("Overwrite with mine")
+		d.wantSaved("HOST: db > db2, POOL: 6 > 21")
+	})
+
+	for name, test := range map[string]struct {
+		start func(d *desk)
+		rows  string
+	}{
+		"delete": {func(d *desk) { d.click("Delete…") }, "ZONE: eu > (absent)"},
+		"rename": {func(d *desk) { d.rename("REGION") }, "REGION: (absent) > eu, ZONE: eu > (absent)"},
+		"delete selected": {func(d *desk) {
+			d.visit("#/" + d.prod)
+			d.click("Select all")
+			d.click("Select HOST")
+			d.click("Delete selected")
+		}, "POOL: 20 > (absent), ZONE: eu > (absent)"},
+	} {
+		tm.run(t, "edit and "+name, func(d *desk) {
+			d.edit("HOST", "db2")
+			d.visit("#/" + d.prod + "/ZONE")
+			test.start(d)
+			d.wantReview("HOST: db > db2, " + test.rows)
+			d.cancel()
+			d.click("Review changes")
+			d.wantReview("HOST: db > db2")
+			d.cancel()
+
+			d.visit("#/")
+			d.visit("#/" + d.prod + "/ZONE")
+			test.start(d)
+			d.wantSaved("HOST: db > db2, " + test.rows)
+			d.waitUnsaved(0)
+		})
+	}
+
+	tm.run(t, "unsaved rename", func(d *desk) {
+		d.edit("NEW", "1")
+		d.edit("ZONE", "us")
+		for _, taken := range []string{"HOST", "NEW"} {
+			d.rename(taken)
+			d.waitFor(`!$('save') && !!document.querySelector('#dialog .error:not(:empty)')`)
+			d.cancel()
+		}
+		d.rename("REGION")
+		d.wantReview("NEW: (absent) > 1, REGION: (absent) > us, ZONE: eu > (absent)")
+		d.click("Keep as draft")
+		d.reload()
+		d.waitUnsaved(3)
+		d.visit("#/" + d.prod + "/ZONE")
+		d.rename("AREA")
+		d.wantReview("AREA: (absent) > us, NEW: (absent) > 1, ZONE: eu > (absent)")
+		d.cancel()
+		d.visit("#/" + d.prod + "/REGION")
+		d.click("Discard") // both halves
+		d.click("Review changes")
+		d.wantSaved("NEW: (absent) > 1")
+	})
+
+	tm.run(t, "typing back keeps the base", func(d *desk) {
+		d.visit("#/" + d.prod + "/POOL")
+		d.focusEnd()
+		d.press("5")
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		d.waitText("version 2", "#panel")
+		d.press("Backspace")
+		d.waitUnsaved(0)
+		d.press("0", "Ctrl+Enter")
+		d.waitFor(`$('dialog').open`)
+		if d.evalString(isConflictJS) != "true" {
+			d.t.Fatalf("got the review %q, want a conflict", d.reviewed())
+		}
+		d.wantConflict("POOL", "ana")
+		d.click("Overwrite with mine")
+		d.wantSaved("POOL: 30 > 200")
+	})
+
+	tm.run(t, "empty setting", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.addSetting("EMPTY")
+		d.review()
+		d.wantReview("EMPTY: (absent) > , HOST: db > db2")
+		d.cancel()
+		d.edit("EMPTIED", "x")
+		d.press("Backspace")
+		d.visit("#/" + d.prod + "/VISITED")
+		d.click("Review changes")
+		d.wantSaved("EMPTIED: (absent) > , EMPTY: (absent) > , HOST: db > db2")
+	})
+}
+
+// TestConsoleConfirmation checks that only a separate gesture in a review saves, also after a
+// conflict.
+func TestConsoleConfirmation(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t)
+
+	tm.run(t, "double click", func(d *desk) {
+		keys, patch := numberedKeys(10, "1")
+		d.anaWrites(d.dev, patch)
+		d.promote(d.dev, keys...)
+		at := d.doubleClick("Review", `$('save')?.disabled === false`)
+		d.wantUnconfirmed()
+		if d.evalString(fmt.Sprintf(`$('save').contains(document.elementFromPoint(%v, %v))`, at.x, at.y)) != "true" {
+			d.t.Fatal("the second click missed Save, so this test needs a longer review")
+		}
+		d.click("Save")
+		d.waitSaved()
+	})
+
+	tm.run(t, "press from before the review", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.clickAcross(control("Value"), d.review, `$('save')`)
+		d.wantUnconfirmed()
+		d.wantSaved("HOST: db > db2")
+	})
+
+	tm.run(t, "long review starts at the top", func(d *desk) {
+		_, patch := numberedKeys(60, "1")
+		d.call(d.session, "Emulation.setDeviceMetricsOverride", map[string]any{"width": 1280, "height": 450, "deviceScaleFactor": 1, "mobile": false})
+		d.reviewImport("json", patch)
+		if d.evalString(`[$('dialog'), ...$('dialog').querySelectorAll('*')].some(e => e.scrollTop > 0)`) == "true" {
+			d.t.Fatal("the review opens scrolled down")
+		}
+	})
+
+	tm.run(t, "conflict of an import", func(d *desk) {
+		_, before := numberedKeys(30, "old")
+		_, after := numberedKeys(30, "new")
+		d.anaWrites(d.prod, before)
+		d.reviewImport("json", after)
+		rows := d.reviewed()
+		d.anaWrites(d.prod, `{"K017":"hers"}`)
+		d.evalString(`window.oldSave = $('save'), 0`)
+		d.doubleClick("Save", `!oldSave.isConnected`)
+		if d.evalString(isConflictJS) != "true" {
+			d.t.Fatal("a double click on Save passes over the conflict")
+		}
+		d.wantConflict("K017", "ana")
+		d.click("Review again")
+		d.wantSaved(strings.Replace(rows, "K017: old", "K017: hers", 1))
+	})
+
+	tm.run(t, "conflict of a restore", func(d *desk) {
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		d.visit("#/" + d.prod + "/POOL")
+		d.click("Restore")
+		d.wantReview("POOL: 30 > 20")
+		d.anaWrites(d.prod, `{"POOL":"40"}`)
+		d.click("Save")
+		d.wantConflict("POOL", "ana")
+		d.click("Review again")
+		d.wantSaved("POOL: 40 > 20")
+	})
+
+	// These writes add no row to a new dry run, but the original request would overwrite them.
+	for name, write := range map[string]func(d *desk){
+		"both sides of a copy change": func(d *desk) {
+			d.anaWrites(d.staging, `{"POOL":"30"}`)
+			d.anaWrites(d.prod, `{"POOL":"30"}`)
+		},
+		"target of a copy becomes a secret": func(d *desk) { d.anaWrites(d.prod+"?seal", `{"POOL":"30"}`) },
+	} {
+		tm.run(t, name, func(d *desk) {
+			d.anaWrites(d.staging, `{"HOST":"db2","POOL":"20"}`)
+			d.visit("#/" + d.staging)
+			d.waitKeys("HOST POOL")
+			d.click("Select all")
+			d.click("Copy to…")
+			d.fill("Target namespace", d.prod)
+			d.click("Review")
+			d.wantReview("HOST: db > db2")
+			write(d)
+			d.wantSaved("HOST: db > db2")
+		})
+	}
+
+	tm.run(t, "write to another key", func(d *desk) {
+		d.reviewImport("env", "HOST=db2")
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		d.evalString(`window.dialogs = 0, new MutationObserver(() => dialogs += $('dialog').children.length)
+			.observe($('dialog'), {childList: true})`)
+		d.wantSaved("HOST: db > db2")
+		if got := d.evalString(`dialogs`); got != "0" {
+			d.t.Errorf("got %s more dialogs, want none", got)
+		}
+	})
+
+	tm.run(t, "conflicts of a change set", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.edit("POOL", "21")
+		d.visit("#/" + d.prod + "/ZONE")
+		d.click("Delete…")
+		d.wantReview("HOST: db > db2, POOL: 20 > 21, ZONE: eu > (absent)")
+		d.anaWrites(d.prod, `{"ZONE":"us"}`)
+		d.click("Save")
+		d.wantConflict("ZONE", "ana")
+		d.click("Overwrite with mine")
+		d.wantReview("HOST: db > db2, POOL: 20 > 21, ZONE: us > (absent)")
+		d.anaWrites(d.prod, `{"POOL":null}`)
+		d.click("Save")
+		d.wantConflict("POOL", "ana")
+		d.click("Discard mine")
+		d.wantSaved("HOST: db > db2, ZONE: us > (absent)")
+	})
+
+	tm.run(t, "conflict of a rename", func(d *desk) {
+		d.visit("#/" + d.prod + "/ZONE")
+		d.rename("REGION")
+		d.waitReview()
+		d.anaWrites(d.prod, `{"ZONE":"us"}`)
+		d.click("Save")
+		d.wantConflict("ZONE", "ana")
+		d.click("Overwrite with mine")
+		d.wantSaved("REGION: (absent) > us, ZONE: us > (absent)")
+	})
+
+	tm.run(t, "equal changes", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.edit("POOL", "21")
+		d.anaWrites(d.prod, `{"HOST":"db2","POOL":"30"}`)
+		d.anaWrites(d.prod, `{"POOL":"20"}`)
+		d.press("Ctrl+Enter")
+		d.waitFor(`$('dialog').open`)
+		if d.evalString(isConflictJS) == "true" {
+			d.t.Fatal("equal values are a conflict")
+		}
+		d.wantReview("POOL: 20 > 21")
+		d.anaWrites(d.prod, `{"POOL":"21"}`)
+		d.click("Save")
+		d.waitText("No changes to save", "#dialog")
+		d.click("Close")
+		d.waitUnsaved(0)
+
+		// A plaintext does not equal a secret.
+		d.edit("API_TOKEN", "hunter2")
+		d.anaWrites(d.prod, `{"API_TOKEN":"hunter2"}`)
+		d.press("Ctrl+Enter")
+		d.wantConflict("API_TOKEN", "ana")
+	})
+}
+
+// TestConsoleImportFormat checks that the format of an import comes from the file's name or from
+// the user, and never from the text.
+func TestConsoleImportFormat(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t)
+
+	tm.run(t, "JSON file", func(d *desk) {
+		d.allowErrors("400")
+		d.anaWrites(d.prod, `{"timeout":"30"}`)
+		d.visit("#/-/import/" + d.prod)
+		d.chooseFile("app.json", `{"text/html":"gzip","timeout":null}`)
+		d.wantFormat("json") // Flat JSON would delete timeout
+		d.waitText("text/html", "#import-status .danger")
+		d.chooseFile("app.json", `{"text":{"html":"gzip"},"timeout":null}`)
+		d.click("Review")
+		d.wantSaved("text/html: (absent) > gzip, timeout: 30 > null")
+	})
+
+	tm.run(t, "paste over a file", func(d *desk) {
+		d.visit("#/-/import/" + d.prod)
+		d.chooseFile("app.properties", "db.host=a\n")
+		d.wantFormat("properties")
+		d.evalString(control("Settings to import") + `.focus()`)
+		d.paste("db:\n  host: b\n")
+		d.wantFormat("")
+		d.choose("Format", "yaml")
+		d.click("Review")
+		d.wantSaved("db/host: (absent) > b")
+	})
+
+	tm.run(t, "paste", func(d *desk) {
+		d.visit("#/-/import/" + d.prod)
+		d.recordRequests()
+		d.evalString(control("Settings to import") + `.focus()`)
+		d.paste("port = 80 # HTTP\ndb.host = 'b'\n")
+		d.wantFormat("")
+		d.press("Ctrl+Enter")
+		d.choose("Format", "toml")
+		d.waitText("2 new settings", "#import-status")
+		if got := d.evalString(`requests.map(r => r.url).filter(url => /dry-run/.test(url) && !/toml/.test(url)).join()`); got != "" {
+			d.t.Errorf("got the previews %s before a format was chosen", got)
+		}
+		d.click("Review")
+		d.wantSaved("db/host: (absent) > b, port: (absent) > 80")
+	})
+}
+
+// TestConsoleSideEffects checks that a review tells what else a write does, and that temporary and
+// unencrypted values are labelled.
+func TestConsoleSideEffects(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t)
+
+	tm.run(t, "cancelled revert", func(d *desk) {
+		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		const warns = `[...document.querySelectorAll('#dialog .callout')].some(e => /revert/.test(e.innerText) && /POOL/.test(e.innerText))`
+		d.edit("POOL", "60")
+		d.review()
+		d.waitFor(warns)
+		d.cancel()
+		d.click("Discard")
+		d.reviewImport("env", "POOL=70")
+		d.waitFor(warns)
+		d.cancel()
+		d.edit("HOST", "db2")
+		d.review()
+		d.waitFor(`!` + warns)
+	})
+
+	tm.run(t, "temporary value", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"5"}`)
+		d.visit("#/" + d.prod)
+		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		const marked = `[...document.querySelectorAll('tbody .badge')].filter(e => e.textContent === 'Temporary')`
+		d.waitFor(marked + `.map(e => e.closest('tr').querySelector('.key').textContent).join() === 'POOL'`)
+		d.visit("#/-/service/" + d.service)
+		d.waitFor(marked + `.map(e => e.closest('[data-cell]').dataset.cell).join() === '` + d.prod + `/POOL'`)
+		d.anaWrites(d.prod, `{"POOL":"60"}`)
+		d.waitFor(marked + `.length === 0`)
+	})
+
+	tm.run(t, "promotion of a temporary value", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"5"}`)
+		d.anaWrites(d.dev+"?revert=1h", `{"POOL":"50"}`)
+		d.promote(d.dev, "POOL")
+		d.click("Review")
+		d.waitReview()
+		d.press("Ctrl+Enter")
+		if d.evalString(`$('dialog').open && !document.querySelector('[aria-label=Duration] [aria-pressed=true]')`) != "true" {
+			d.t.Fatal("a temporary value becomes permanent without a choice")
+		}
+		d.click("15 min")
+		d.click("Comment")
+		d.wantSaved("POOL: 20 > 50")
+		if reverts := d.n.request(d.t, "GET", "/api/v1/reverts", ""); !strings.Contains(string(reverts.body), d.prod) {
+			d.t.Errorf("got the reverts %v, want one in %s", reverts, d.prod)
+		}
+	})
+
+	tm.run(t, "redaction", func(d *desk) {
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		id := d.n.propose(d.t, d.team.anaKey, d.prod, `{"POOL":"40"}`)
+		d.visit("#/" + d.prod + "/POOL")
+		d.click("Redact past values…")
+		d.waitFor(`/proposals?\W+` + id + `\b/i.test($('dialog').innerText)`)
+	})
+
+	tm.run(t, "masked plaintext", func(d *desk) {
+		d.edit("API_TOKEN", "hunter2")
+		d.edit("DB_PASSWORD", "hunter3")
+		d.click("Secret") // turns it off
+		d.review()
+		d.waitFor(`[...document.querySelectorAll('#dialog .diff-row .badge')].filter(e => e.textContent === 'Plaintext')
+			.map(e => e.closest('.diff-row').querySelector('.key').textContent).join() === 'DB_PASSWORD'`)
+		d.waitFor(`!$('dialog').innerText.includes('hunter')`)
+	})
+}
+
+// TestConsoleDraftOwner checks that the next person on a tab can neither save nor read what the
+// previous one has typed.
+func TestConsoleDraftOwner(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t)
+
+	// typeAs signs in as a new user, who leaves an import, an edit and a secret unsaved.
+	typeAs := func(d *desk, name string) {
+		key := tm.cluster.putAPIKey(name, `{"role":"admin"}`)
+		d.tab = tm.browser.openSignedIn(d.n, key, "#/-/import/"+d.prod)
+		d.allowErrors("401")
+		d.fill("Settings to import", "NOTE=typed-import")
+		d.choose("Format", "env")
+		d.waitText("1 new setting", "#import-status")
+		d.edit("HOST", "typed-edit")
+		d.edit("API_TOKEN", "typed-secret")
+		d.waitUnsaved(2)
+	}
+	revoke := func(d *desk, name string) {
+		tm.cluster.deleteAPIKey(name)
+		d.waitFor(`document.dispatchEvent(new Event('visibilitychange', {bubbles: true})) && !!$('signin')`) // polls now
+	}
+	signIn := func(d *desk, key string) {
+		d.waitFor(`!!$('signin')`)
+		d.fill("API key", key)
+		d.press("Enter")
+		d.waitFor(`!$('signin')`)
+	}
+	wantNothingLeft := func(d *desk) {
+		d.t.Helper()
+		d.waitText("ops@test", "#who")
+		for _, view := range []string{d.prod + "/API_TOKEN", d.prod + "/HOST", "-/import/" + d.prod} {
+			d.visit("#/" + view)
+			const typed = `[document.body.textContent, ...[...document.querySelectorAll('input, textarea')].map(e => e.value),
+				JSON.stringify({...sessionStorage, ...localStorage})].join().match(/typed-\w+/g)?.join() ?? ''`
+			if got := d.evalString(typed); got != "" {
+				d.t.Fatalf("%s: the next person finds %s", view, got)
+			}
+		}
+		d.edit("POOL", "21")
+		d.review()
+		d.wantSaved("POOL: 20 > 21")
+	}
+
+	tm.run(t, "sign out", func(d *desk) {
+		typeAs(d, "bob")
+		d.click("account and help")
+		d.click("Sign out")
+		signIn(d, adminKey)
+		wantNothingLeft(d)
+	})
+
+	tm.run(t, "revoked", func(d *desk) {
+		typeAs(d, "carl")
+		revoke(d, "carl")
+		signIn(d, adminKey)
+		wantNothingLeft(d)
+	})
+
+	tm.run(t, "revoked and reloaded", func(d *desk) {
+		typeAs(d, "dora")
+		revoke(d, "dora")
+		d.evalString(`window.isOldPage = true`)
+		d.call(d.session, "Page.reload", nil)
+		d.waitFor(`!window.isOldPage`)
+		signIn(d, adminKey)
+		wantNothingLeft(d)
+	})
+
+	tm.run(t, "sign-in link", func(d *desk) {
+		typeAs(d, "emil")
+		d.evalString(`location.hash = ` + jsString("#key="+adminKey))
+		d.waitHash("#/")
+		wantNothingLeft(d)
+	})
+
+	tm.run(t, "same person", func(d *desk) {
+		typeAs(d, "fay")
+		revoke(d, "fay")
+		signIn(d, tm.cluster.putAPIKey("fay-2", `{"role":"admin","principal":"fay"}`))
+		d.waitValue("typed-secret")
+		d.click("Review changes")
+		d.wantReview("API_TOKEN: (absent) > (secret), HOST: db > typed-edit")
+	})
+}
