@@ -576,6 +576,24 @@ func TestConsoleImportFormat(t *testing.T) {
 		d.wantSaved("text/html: (absent) > gzip, timeout: 30 > null")
 	})
 
+	tm.run(t, "errors name no flag or parameter", func(d *desk) {
+		d.allowErrors("400", "409")
+		const namesFlag = `/[?]seal|\s-(document|secret)/.test(document.body.innerText)`
+		d.visit("#/-/import/" + d.prod)
+		d.enterImport("yaml", "a: 1\n---\na: 2\n")
+		d.waitText("Document", "#import-status .danger")
+		d.waitFor("!" + namesFlag)
+		d.click("Discard")
+
+		d.anaWrites(d.prod+"?seal", `{"LICENCE":"a"}`)
+		d.visit("#/" + d.prod + "/HOST")
+		d.click("Rename…")
+		d.fill("New key", "licence")
+		d.press("Enter")
+		d.waitText("Secret", "#dialog-status")
+		d.waitFor("!" + namesFlag)
+	})
+
 	tm.run(t, "paste over a file", func(d *desk) {
 		d.visit("#/-/import/" + d.prod)
 		d.chooseFile("app.properties", "db.host=a\n")
@@ -655,6 +673,34 @@ func TestConsoleSideEffects(t *testing.T) {
 		if reverts := d.n.request(d.t, "GET", "/api/v1/reverts", ""); !strings.Contains(string(reverts.body), d.prod) {
 			d.t.Errorf("got the reverts %v, want one in %s", reverts, d.prod)
 		}
+	})
+
+	tm.run(t, "rename and copy of a temporary value", func(d *desk) {
+		const needsDuration = `!!$('save') && !document.querySelector('[aria-label=Duration] [aria-pressed=true]')`
+		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		d.visit("#/" + d.prod)
+		d.click("Select POOL")
+		d.click("Copy to…")
+		d.fill("Target namespace", d.dev)
+		d.press("Enter")
+		d.waitFor(needsDuration)
+		d.cancel()
+		d.visit("#/" + d.prod + "/POOL")
+		d.rename("SIZE")
+		d.waitFor(needsDuration)
+		d.click("15 min")
+		d.click("Comment")
+		d.wantSaved("POOL: 50 > (absent), SIZE: (absent) > 50")
+	})
+
+	tm.run(t, "redaction of a former name", func(d *desk) {
+		d.anaWrites(d.prod, `{"HOST":null,"SERVER":"db"}`)
+		d.anaWrites(d.prod, `{"SERVER":"db2"}`)
+		d.visit("#/" + d.prod + "/SERVER")
+		d.click("Redact past values…")
+		d.waitText("HOST", "#dialog-title")
+		d.confirm()
+		d.waitText("HOST", "#outcomes")
 	})
 
 	tm.run(t, "redaction", func(d *desk) {
