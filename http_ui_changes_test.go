@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 )
@@ -426,6 +427,43 @@ func TestConsoleConfirmation(t *testing.T) {
 		d.waitSaved()
 	})
 
+	tm.run(t, "double Enter", func(d *desk) {
+		d.edit("HOST", "db2")
+		start := float64(time.Now().UnixMilli()) / 1000
+		for _, at := range []float64{start, start + 0.15} {
+			for _, what := range []string{"keyDown", "keyUp"} {
+				d.call(d.session, "Input.dispatchKeyEvent",
+					map[string]any{"type": what, "key": "Enter", "text": "\r", "windowsVirtualKeyCode": 13, "timestamp": at})
+			}
+			d.waitReview()
+		}
+		d.wantUnconfirmed()
+		d.wantSaved("HOST: db > db2")
+	})
+
+	tm.run(t, "choices during a save", func(d *desk) {
+		d.visit("#/" + d.prod + "/HOST")
+		d.rename("SERVER")
+		d.waitReview()
+		d.evalString(`window.fetch = () => new Promise(() => {}), 0`)
+		d.click("Save")
+		d.waitFor(`[...$('dialog').querySelectorAll('button')].filter(e => !e.disabled && !e.closest('[inert]')).length === 1`)
+	})
+
+	tm.run(t, "renamed setting becomes a secret", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.rename("SERVER")
+		d.waitReview()
+		d.anaWrites(d.prod+"?seal", `{"HOST":"hidden"}`)
+		d.click("Save")
+		d.wantConflict("HOST", "ana")
+		d.click("Overwrite with mine")
+		d.confirm()
+		if !isEncrypted(d.n.get(d.t, d.prod, "SERVER").Value) {
+			d.t.Error("the secret has become plaintext under its new name")
+		}
+	})
+
 	tm.run(t, "press from before the review", func(d *desk) {
 		d.edit("HOST", "db2")
 		d.clickAcross(control("Value"), d.review, `$('save')`)
@@ -673,6 +711,26 @@ func TestConsoleSideEffects(t *testing.T) {
 		if reverts := d.n.request(d.t, "GET", "/api/v1/reverts", ""); !strings.Contains(string(reverts.body), d.prod) {
 			d.t.Errorf("got the reverts %v, want one in %s", reverts, d.prod)
 		}
+	})
+
+	tm.run(t, "promotion of a value that is kept later", func(d *desk) {
+		d.anaWrites(d.dev+"?revert=1h", `{"POOL":"50"}`)
+		d.promote(d.dev, "POOL")
+		d.click("Keep as draft")
+		d.n.request(d.t, "DELETE", fmt.Sprint("/api/v1/reverts/", d.n.get(d.t, d.dev, "POOL").Revision), "")
+		d.click("Review changes")
+		d.wantSaved("POOL: 20 > 50")
+	})
+
+	tm.run(t, "equal change that is temporary", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"50"}`)
+		d.edit("POOL", "50")
+		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		d.press("Ctrl+Enter")
+		d.waitText("POOL", "#dialog .callout.warning")
+		d.closeDialog()
+		d.promote(d.dev, "POOL")
+		d.waitText("POOL", "#dialog .callout.warning")
 	})
 
 	tm.run(t, "rename and copy of a temporary value", func(d *desk) {

@@ -9,7 +9,7 @@ import {isSealed} from './services.js'
  * @property {string} value
  * @property {string} type           also of a secret
  * @property {boolean} [isSecret]    whether the node is to encrypt it
- * @property {string} [temporaryIn]  the namespace that it was promoted from, if it is due to revert there
+ * @property {{ns: string, key: string, revision: number}} [temporary]  the temporary value that it was promoted from
  *
  * @typedef {object} Change  It is replaced, and never modified.
  * @property {?import('./state.js').Entry} base  what the user saw at the first keystroke, or accepted in a conflict

@@ -226,9 +226,15 @@ export function firstFew(items, render) {
   return [items.slice(0, limit).map(item => render(item)), rest > 0 && h('p.hint', `And ${number(rest)} more.`)]
 }
 
+const doubleClickTime = 500
+let lastInputs = [] // the last two key presses or edits
+for (const type of ['keydown', 'input']) {
+  addEventListener(type, event => { lastInputs = [lastInputs.at(-1), event] }, {capture: true})
+}
+
 /**
  * Makes a form ignore the rest of the gesture that opened it: a click that began elsewhere, the second
- * of a double click, and a key that is held down. A click by the keyboard has no count.
+ * of a double click, and an Enter that is held down or pressed twice. A click by the keyboard has no count.
  */
 function ignoreEarlierGesture(form) {
   let isPressed = false, beganHere = false
@@ -242,7 +248,12 @@ function ignoreEarlierGesture(form) {
     const isSecond = event.detail > 1 && event.target.closest('.dialog-actions')
     if (event.detail > 0 && !beganHere || isSecond) ignore(event)
   }, {capture: true})
-  form.addEventListener('keydown', event => event.repeat && event.key === 'Enter' && ignore(event))
+  form.addEventListener('keydown', event => {
+    const [previous] = lastInputs
+    const isSecond = previous?.key === 'Enter' && !form.contains(previous.target) &&
+      event.timeStamp - previous.timeStamp < doubleClickTime
+    if (event.key === 'Enter' && (event.repeat || isSecond)) ignore(event)
+  })
 }
 
 /**

@@ -3,7 +3,7 @@
 import {reviewBatch, lastChanges, describeChange} from './preview.js'
 import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {typeError, validateKey} from './rules.js'
-import {renameCounterpart} from './store.js'
+import {renameCounterpart, loadReverts, revertOf} from './store.js'
 import {batchRequest, getEntry, getEntries, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
@@ -98,6 +98,16 @@ function combine(/** @type {ChangeSet[]} */ sets) {
   return new Map(all.pending)
 }
 
+/** Returns the keys that get a temporary value from a promotion, unless someone has kept that since. */
+async function findTemporary(changes) {
+  const promoted = changes.filter(([, {to}]) => to?.temporary)
+  if (promoted.length) await loadReverts()
+  const isKept = async source =>
+    !revertOf(source.key, source) && (await getEntry(source.ns, source.key))?.revision === source.revision
+  const kept = await Promise.all(promoted.map(([, {to}]) => isKept(to.temporary)))
+  return promoted.filter((_, i) => !kept[i]).map(([key]) => key)
+}
+
 /**
  * Reviews sets of one namespace as one batch, after resolving any conflicts. It throws if a value is
  * invalid.
@@ -109,6 +119,8 @@ export async function reviewChanges(sets, plan = {}) {
     const error = validateKey(key).error || to && typeError(to)
     if (error) throw problem({detail: `${key}: ${error}`})
   }
+  const hasMovedOn = watchUser(), temporaryKeys = await findTemporary(all)
+  if (hasMovedOn()) return
   const deletions = all.filter(([, {to, pair}]) => !to && !pair).length
   const toBatch = ({value, type, isSecret = false}) => ({value, type, ...isSecret && {seal: true}})
   return reviewBatch(ns, {
@@ -119,7 +131,7 @@ export async function reviewChanges(sets, plan = {}) {
       all.map(([key, {base, to}]) => [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0}])),
     verb: deletions === changes.size ? 'Delete' : 'Save',
     isDestructive: deletions > 0,
-    temporaryKeys: all.filter(([, {to}]) => to?.temporaryIn).map(([key]) => key),
+    temporaryKeys,
     mapRow(row) {
       // Along with secrets, the server stores the recipients that follow from the sharing rules.
       if (row.key === recipientsKey && !changes.has(row.key)) return null
@@ -151,7 +163,8 @@ async function currentEntries(ns, keys) {
 async function resolveConflicts(sets, plan, error) {
   const {ns} = sets[0], changes = combine(sets), holderOf = key => sets.findLast(set => set.changes.has(key))
   let hasMovedOn = watchUser()
-  const current = await currentEntries(ns, [...changes.keys()]), theirs = key => current.get(key) ?? null
+  const [current] = await Promise.all([currentEntries(ns, [...changes.keys()]), loadReverts()])
+  const theirs = key => current.get(key) ?? null
   if (hasMovedOn()) return
   const stale = [...changes].filter(([key, {base}]) => theirs(key)?.revision !== base?.revision)
   if (!stale.length) throw error
@@ -163,8 +176,12 @@ async function resolveConflicts(sets, plan, error) {
   for (const [set, own] of Map.groupBy(settled, ([key]) => holderOf(key))) {
     set.put(own.map(([key, change]) => [key, isDone(key) ? null : {...change, base: theirs(key)}]))
   }
-  const done = equal.length > 0 &&
-    callout('info', 'Someone has already made your change to ', mono(listKeys(equal)), '.')
+  const reverting = equal.filter(key => revertOf(key, theirs(key)))
+  const done = [
+    equal.length > 0 && callout('info', 'Someone has already made your change to ', mono(listKeys(equal)), '.'),
+    reverting.length > 0 && callout('warning', 'Their change to ', mono(listKeys(reverting)),
+      ' is temporary. To make it permanent, open the setting and click Keep change.'),
+  ]
   const again = note => reviewChanges(sets, {...plan, notes: [plan.notes, done, note]})
 
   const [key] = stale.find(([key]) => !settled.has(key)) ?? []
@@ -198,8 +215,10 @@ function showConflict(set, key, theirs, {event, onResolved, onCancel}) {
   }
   const keep = to => resolve([[key, {...change, base: theirs, to}]])
   const overwrite = () => {
-    if (!to && theirs && other && isSame(other.to, base)) { // a plain rename moves their value
-      set.put([[pair, {...other, to: {value: theirs.value, type: theirs.type}}]])
+    if (!to && theirs && other) { // a plain rename moves their value, and an edited one stays as secret as theirs
+      const moved = isSame(other.to, base) ? {value: theirs.value, type: theirs.type}
+        : {...other.to, isSecret: other.to.isSecret || isSealed(theirs.value)}
+      set.put([[pair, {...other, to: moved}]])
     }
     return keep(to && {...to, isSecret})
   }
@@ -210,7 +229,8 @@ function showConflict(set, key, theirs, {event, onResolved, onCancel}) {
     body: [
       callout('warning', describeChange(event), ', while you were editing. Nothing was saved.'),
       side('Their change', theirs),
-      pair && !to ? h('section', h('h3', 'Your change'), h('p', 'Renamed to ', mono(pair)))
+      pair && !to ? h('section', h('h3', 'Your change'), h('p', 'Renamed to ', mono(pair),
+        !isSame(other.to, base) && ', with a new value'))
         : side('Your change', isSecret ? secretSummary(to.value, to.type) : to),
       merged !== null && callout('success', 'The changes affect different lines and can be merged.'),
       h('p.hint', 'You review the result before anything is saved.'),

@@ -148,6 +148,8 @@ export async function promote(from, to, keys, onDone) {
   const promotions = planPromotion(sources, targets, knownSecrets).map(planned =>
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
+  const planned = new Set(promotions.map(({source}) => source))
+  const unchanged = new Set(sources.filter(source => !planned.has(source)).map(({key}) => spellingID(key)))
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const notes = [
     failuresIn(from).some(isStopped) &&
@@ -156,6 +158,8 @@ export async function promote(from, to, keys, onDone) {
       keys.filter(key => pendingChange(from, key))),
     keysNote('warning', ['This ignores your unsaved changes in ', mono(to), ', and Keep as draft replaces them: '],
       promotions.map(({key}) => key).filter(key => pendingChange(to, key))),
+    keysNote('warning', ['Only temporarily the same in ', mono(to), ', unless you click Keep change there: '],
+      targets.filter(entry => unchanged.has(spellingID(entry.key)) && revertOf(entry.key, entry)).map(({key}) => key)),
     keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),
   ]
   if (!promotions.length) {
@@ -167,8 +171,9 @@ export async function promote(from, to, keys, onDone) {
   const temporary = new Set(sources.filter(source => revertOf(source.key, source)))
   const toChangeSet = () => new ChangeSet(to, promotions.filter(isChange).map(promotion => {
     const {key, source, base, value, type, isSecret} = promotion
-    const temporaryIn = temporary.has(source) && value === source.value ? from : undefined
-    return [key, {base, to: {value, type, isSecret, temporaryIn}}]
+    const isTemporary = temporary.has(source) && value === source.value
+    const origin = isTemporary && {temporary: {ns: from, key: source.key, revision: source.revision}}
+    return [key, {base, to: {value, type, isSecret, ...origin}}]
   }), {comment: 'Promote from ' + from})
   const forget = () => { for (const {key} of promotions) typed.delete(key) }
   const finish = () => {
