@@ -120,7 +120,7 @@ export async function namespaceView(route, signal) {
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
         isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
         readers && h('span.muted', 'for ' + readers), change && unsavedBadge(change),
-        isTemporary(entry) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
+        !change && isTemporary(entry) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
         changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }

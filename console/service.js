@@ -109,7 +109,7 @@ export async function serviceView({args: [service]}, signal) {
           h('span.hidden-label', `${key} in ${environment}${tone === 'differs' ? ', differs' : ''}: `),
           shown ? valuePreview(shown) : isAbsent ? absentBadge(isInherited(key)) : '…',
           shown && showsTypes && badge(typeName(typeOf(shown))), change && unsavedBadge(change),
-          revertOf(key, entries[i]) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
+          !change && revertOf(key, entries[i]) && temporaryBadge(), isUndelivered(key) && undeliveredBadge(),
           key !== row && h('span.hint', 'as ', mono(keyName(key)))))
     })
     return h('tr', canPromote &&
