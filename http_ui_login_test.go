@@ -28,7 +28,7 @@ func TestConsoleStaySignedIn(t *testing.T) {
 	c.waitKeyKnown(visitor, true)
 	p := b.openSignedIn(n, visitor, "")
 	p.allowErrors("401")
-	p.evalString(`delete localStorage.stays; emit('status')`)
+	p.evalString(`window.name = 'asks'; delete localStorage.stays; emit('status')`)
 	p.click("Stay signed in")
 	wantAsked := func(actor string) {
 		t.Helper()
