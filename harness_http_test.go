@@ -58,7 +58,8 @@ func (a *httpResponse) String() string { return fmt.Sprintf("%d %.500s", a.statu
 
 // client returns redirects as responses. redirectingClient follows them, like curl -L.
 var (
-	transport = &http.Transport{MaxIdleConnsPerHost: 128, IdleConnTimeout: 5 * time.Second,
+	// A node closes a connection that was dialed but never used after headerTimeout, so drop it earlier.
+	transport = &http.Transport{MaxIdleConnsPerHost: 128, IdleConnTimeout: headerTimeout / 2,
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} // the TLS tests verify certificates themselves
 	client = &http.Client{
 		Transport:     transport,
