@@ -374,9 +374,14 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 		return
 	}
 
-	renamesTemporary := strings.Contains(string(dryRun.body), string(codeTemporarySource))
-	if repeatsTemporary || renamesTemporary {
+	// A dry run only notes the refusals that a client can avoid after it.
+	hasNote := func(code stableCode) bool { return strings.Contains(string(dryRun.body), string(code)) }
+	switch {
+	case repeatsTemporary || hasNote(codeTemporarySource):
 		m.wantRefused("temporary value", resp, http.StatusConflict)
+		return
+	case hasNote(codePlaintextRefused):
+		m.wantRefused("plaintext for a secret", resp, http.StatusConflict)
 		return
 	}
 
