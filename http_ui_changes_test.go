@@ -761,6 +761,24 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.waitText("HOST", "#outcomes")
 	})
 
+	tm.run(t, "rename during the review of a redaction", func(d *desk) {
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		d.visit("#/" + d.prod + "/POOL")
+		d.click("Redact past values…")
+		d.waitReview()
+		d.anaWrites(d.prod, `{"POOL":null}`)
+		d.anaWrites(d.prod, `{"HOST":null,"POOL":"db"}`)
+		d.anaWrites(d.prod, `{"POOL":"40"}`)
+		d.press("Ctrl+Enter")
+		d.waitFor(`!$('dialog').open || $('dialog-status').innerText.includes('HOST')`)
+		if slices.ContainsFunc(d.n.auditLog(d.t, d.prod), func(e eventDoc) bool { return e.Action == "audit.redact" }) {
+			d.t.Fatal("redacted a former name that the review did not list")
+		}
+		d.cancel()
+		d.click("Redact past values…")
+		d.waitText("HOST", "#dialog-title")
+	})
+
 	tm.run(t, "redaction", func(d *desk) {
 		d.anaWrites(d.prod, `{"POOL":"30"}`)
 		id := d.n.propose(d.t, d.team.anaKey, d.prod, `{"POOL":"40"}`)
