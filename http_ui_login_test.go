@@ -81,8 +81,8 @@ func TestConsoleSignOut(t *testing.T) {
 	first.typeText(adminKey, false)
 	first.press("Enter")
 	first.waitText("ops@test admin", "#who")
-	first.evalString(`window.isOld = true, location.reload()`)
-	first.waitFor(`!window.isOld && state.me.role === 'admin'`)
+	first.reload()
+	first.waitText("ops@test admin", "#who")
 }
 
 // TestConsoleSearchText checks that a search stays out of the browser's history and storage, and that

@@ -213,8 +213,8 @@ func TestConsoleProposingActions(t *testing.T) {
 	admin.review()
 	admin.click("Ask a second person")
 	admin.waitText("Propose", "#save")
-	admin.evalString(`window.isOld = true, Event.prototype.preventDefault = () => {}, location.reload(), ''`) // or the browser would ask first
-	admin.waitFor(`!window.isOld && !!$('review')`)
+	admin.reload()
+	admin.waitValue("debug")
 	admin.review()
 	s.propose(admin, "LEVEL")
 	checkValues(t, n, ns, map[string]string{"LEVEL": "error", "DB_POOL": "20"})

@@ -169,7 +169,8 @@ async function resolveConflicts(sets, plan, error) {
   const stale = [...changes].filter(([key, {base}]) => theirs(key)?.revision !== base?.revision)
   if (!stale.length) throw error
 
-  const isStored = key => !changes.has(key) || !changes.get(key).to?.isSecret && isSame(theirs(key), changes.get(key).to)
+  const isStored = key => !changes.has(key) ||
+    !changes.get(key).to?.isSecret && isSame(theirs(key), changes.get(key).to)
   const isDone = key => isStored(key) && isStored(changes.get(key).pair) // a deletion is only half of a rename
   const settled = new Map(stale.filter(([key, {base}]) => isDone(key) || isSame(theirs(key), base)))
   const equal = [...settled.keys()].filter(isDone)

@@ -138,7 +138,8 @@ export async function namespaceView(route, signal) {
     const clear = () => select([...selected], false)
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button('Copy to…', () => copyToNamespace(ns, isEverything ? null : [...selected].sort())),
-      isEditable && button('Delete…', () => deleteSettings(ns, [...selected].map(key => list.entries.get(key)), clear),
+      isEditable && button('Delete…',
+        () => deleteSettings(ns, [...selected].map(key => list.entries.get(key)), clear),
         {kind: 'danger', icon: 'trash', 'aria-label': 'Delete selected'}),
       button('Clear', clear, {kind: 'quiet'})))
   }
