@@ -383,6 +383,9 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 	case hasNote(codePlaintextRefused):
 		m.wantRefused("plaintext for a secret", resp, http.StatusConflict)
 		return
+	case hasNote(codeVariableCollision): // the model's only keys that share a variable are twins
+		m.wantRefused("second spelling", resp, http.StatusConflict)
+		return
 	}
 
 	var result writeResult
