@@ -222,6 +222,20 @@ func (d *desk) cancel() {
 	d.waitFor(`!$('dialog').open`)
 }
 
+// saveAndClose confirms the open review, and closes it while the request is held back.
+func (d *desk) saveAndClose() (release func()) {
+	d.t.Helper()
+	d.waitReview()
+	d.evalString(`(realFetch => {
+		const released = new Promise(resolve => { window.release = resolve })
+		const isWrite = (url, {method}) => method !== 'GET' && !url.includes('dry-run')
+		window.fetch = async (url, init) => { if (isWrite(url, init)) await released; return realFetch(url, init) }
+	})(fetch), 0`)
+	d.click("Save")
+	d.click("Close")
+	return func() { d.evalString(`release(), 0`) }
+}
+
 // isConflictJS is true while a conflict is shown.
 const isConflictJS = `$('dialog').open && $('dialog-title').innerText.includes('Conflict')`
 
@@ -300,6 +314,14 @@ func TestConsoleChangeSet(t *testing.T) {
 		d.waitUnsaved(0)
 	})
 
+	tm.run(t, "promotion of a hidden key", func(d *desk) {
+		d.anaWrites(d.dev, `{"db/pool":"5","DB_POOL":"50"}`)
+		d.anaWrites(d.prod, `{"db/pool":"1","DB_POOL":"50"}`)
+		d.promote(d.dev, "db/pool")
+		d.click("Review")
+		d.wantSaved("db/pool: 1 > 5")
+	})
+
 	tm.run(t, "promotion beside edits", func(d *desk) {
 		d.anaWrites(d.dev, `{"POOL":"5"}`)
 		d.edit("HOST", "db2")
@@ -308,9 +330,13 @@ func TestConsoleChangeSet(t *testing.T) {
 		d.fill("Value of POOL", "6")
 		d.click("Review")
 		d.wantReview("POOL: 20 > 6")
+		d.fill("Comment", "why")
 		d.click("Back")
 		d.click("Review")
 		d.wantReview("POOL: 20 > 6")
+		if got := d.evalString(control("Comment") + `.value`); got != "why" {
+			d.t.Errorf("got the comment %q after Back, want why", got)
+		}
 		d.closeDialog() // Escape keeps the selection and what was typed
 		d.click("Promote…")
 		d.waitText("Promote from", "#dialog-title")
@@ -427,18 +453,95 @@ func TestConsoleConfirmation(t *testing.T) {
 		d.waitSaved()
 	})
 
-	tm.run(t, "double Enter", func(d *desk) {
-		d.edit("HOST", "db2")
-		start := float64(time.Now().UnixMilli()) / 1000
-		for _, at := range []float64{start, start + 0.15} {
-			for _, what := range []string{"keyDown", "keyUp"} {
-				d.call(d.session, "Input.dispatchKeyEvent",
-					map[string]any{"type": what, "key": "Enter", "text": "\r", "windowsVirtualKeyCode": 13, "timestamp": at})
+	for _, gesture := range []string{"Enter Enter", "Enter Enter Enter", "Control Enter Control Enter"} {
+		tm.run(t, gesture, func(d *desk) {
+			d.edit("HOST", "db2")
+			at, modifiers := float64(time.Now().UnixMilli())/1000, 0
+			for key := range strings.FieldsSeq(gesture) {
+				at += 0.15
+				event := map[string]any{"key": key, "timestamp": at, "modifiers": modifiers}
+				if key == "Control" {
+					modifiers = 2
+				} else {
+					event["text"], event["windowsVirtualKeyCode"] = "\r", 13
+				}
+				for _, event["type"] = range []string{"keyDown", "keyUp"} {
+					d.call(d.session, "Input.dispatchKeyEvent", event)
+				}
+				if key == "Enter" {
+					d.waitReview()
+				}
 			}
-			d.waitReview()
+			d.wantUnconfirmed()
+			d.wantSaved("HOST: db > db2")
+		})
+	}
+
+	tm.run(t, "closed promotion meets a conflict", func(d *desk) {
+		d.anaWrites(d.dev, `{"POOL":"5"}`)
+		d.promote(d.dev, "POOL")
+		d.fill("Value of POOL", "77")
+		d.click("Review")
+		release := d.saveAndClose()
+		d.anaWrites(d.prod, `{"POOL":"30"}`)
+		release()
+		d.waitText("Nothing was", "#toast")
+		d.click("Promote…")
+		d.waitText("Promote from", "#dialog-title")
+		d.click("Review")
+		d.wantSaved("POOL: 30 > 77")
+	})
+
+	tm.run(t, "new import during a save", func(d *desk) {
+		d.reviewImport("env", "A=1")
+		release := d.saveAndClose()
+		d.visit("#/")
+		d.visit("#/-/import/" + d.prod)
+		d.enterImport("env", "B=3")
+		release()
+		d.waitText("Saved", "#toast")
+		d.visit("#/")
+		d.visit("#/-/import/" + d.prod)
+		if got := d.evalString(control("Settings to import") + `.value`); got != "B=3" {
+			d.t.Errorf("got the text %q, want B=3", got)
 		}
-		d.wantUnconfirmed()
-		d.wantSaved("HOST: db > db2")
+	})
+
+	tm.run(t, "input outlasts its first set", func(d *desk) {
+		d.edit("HOST", "db2")
+		d.visit("#/" + d.prod + "/ZONE")
+		d.click("Delete…")
+		d.waitReview()
+		d.click("Ask a second person")
+		d.anaWrites(d.prod, `{"HOST":"db2"}`)
+		d.click("Propose")
+		d.waitText("already made", "#dialog")
+		if got := d.evalString(`$('save').innerText`); got != "Propose" {
+			d.t.Errorf("got the button %q, want Propose", got)
+		}
+	})
+
+	tm.run(t, "rename to a secret meets a conflict", func(d *desk) {
+		d.visit("#/" + d.prod + "/HOST")
+		d.click("Secret")
+		d.fill("Value", "db")
+		d.rename("SERVER")
+		d.wantReview("HOST: db > (absent), SERVER: (absent) > (secret)")
+		d.anaWrites(d.prod, `{"HOST":"hers"}`)
+		d.click("Save")
+		d.click("Overwrite with mine")
+		d.wantReview("HOST: hers > (absent), SERVER: (absent) > (secret)")
+	})
+
+	tm.run(t, "emptied and renamed setting becomes a secret", func(d *desk) {
+		d.edit("HOST", "x")
+		d.press("Backspace")
+		d.rename("SERVER")
+		d.waitReview()
+		d.anaWrites(d.prod+"?seal", `{"HOST":"hidden"}`)
+		d.click("Save")
+		d.click("Overwrite with mine")
+		d.wantReview("HOST: (secret) > (absent), SERVER: (absent) > (secret)")
 	})
 
 	tm.run(t, "choices during a save", func(d *desk) {
@@ -761,23 +864,28 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.waitText("HOST", "#outcomes")
 	})
 
-	tm.run(t, "rename during the review of a redaction", func(d *desk) {
-		d.anaWrites(d.prod, `{"POOL":"30"}`)
-		d.visit("#/" + d.prod + "/POOL")
-		d.click("Redact past values…")
-		d.waitReview()
-		d.anaWrites(d.prod, `{"POOL":null}`)
-		d.anaWrites(d.prod, `{"HOST":null,"POOL":"db"}`)
-		d.anaWrites(d.prod, `{"POOL":"40"}`)
-		d.press("Ctrl+Enter")
-		d.waitFor(`!$('dialog').open || $('dialog-status').innerText.includes('HOST')`)
-		if slices.ContainsFunc(d.n.auditLog(d.t, d.prod), func(e eventDoc) bool { return e.Action == "audit.redact" }) {
-			d.t.Fatal("redacted a former name that the review did not list")
-		}
-		d.cancel()
-		d.click("Redact past values…")
-		d.waitText("HOST", "#dialog-title")
-	})
+	// Each of these returns what a redaction of POOL now affects too.
+	for name, write := range map[string]func(d *desk) string{
+		"proposal": func(d *desk) string { return d.n.propose(d.t, d.team.anaKey, d.prod, `{"POOL":"40"}`) },
+		"rename": func(d *desk) string {
+			d.anaWrites(d.prod, `{"POOL":null}`)
+			d.anaWrites(d.prod, `{"HOST":null,"POOL":"db"}`)
+			return "HOST"
+		},
+	} {
+		tm.run(t, name+" during the review of a redaction", func(d *desk) {
+			d.anaWrites(d.prod, `{"POOL":"30"}`)
+			d.visit("#/" + d.prod + "/POOL")
+			d.click("Redact past values…")
+			d.waitReview()
+			affected := write(d)
+			d.press("Ctrl+Enter")
+			d.waitFor(`!$('dialog').open || $('dialog-status').innerText.includes('` + affected + `')`)
+			if slices.ContainsFunc(d.n.auditLog(d.t, d.prod), func(e eventDoc) bool { return e.Action == actionRedact }) {
+				d.t.Fatalf("redacted, although the review did not list %s", affected)
+			}
+		})
+	}
 
 	tm.run(t, "redaction", func(d *desk) {
 		d.anaWrites(d.prod, `{"POOL":"30"}`)

@@ -41,6 +41,9 @@ export class ChangeSet {
   /** The changes that differ from their base. */
   get pending() { return [...this.changes].filter(([, change]) => !isUnchanged(change)) }
 
+  /** A copy of what the user has entered in the review. */
+  get input() { return {comment: this.comment, duration: this.duration, isProposal: this.isProposal} }
+
   /** Stores changes by key, or drops those that are null. Half of a rename never remains. */
   put(/** @type {Iterable<[string, ?Change]>} */ changes) {
     for (const [key, change] of changes) {

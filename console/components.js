@@ -227,18 +227,21 @@ export function firstFew(items, render) {
 }
 
 const doubleClickTime = 500
+const modifiers = ['Control', 'Meta', 'Shift', 'Alt']
 let lastInputs = [] // the last two key presses or edits
-for (const type of ['keydown', 'input']) {
-  addEventListener(type, event => { lastInputs = [lastInputs.at(-1), event] }, {capture: true})
+function noteInput(event) {
+  if (!modifiers.includes(event.key)) lastInputs = [lastInputs.at(-1), event]
 }
+for (const type of ['keydown', 'input']) addEventListener(type, noteInput, {capture: true})
 
 /**
  * Makes a form ignore the rest of the gesture that opened it: a click that began elsewhere, the second
- * of a double click, and an Enter that is held down or pressed twice. A click by the keyboard has no count.
+ * of a double click, and an Enter that is held down or repeated. A click by the keyboard has no count.
  */
 function ignoreEarlierGesture(form) {
-  let isPressed = false, beganHere = false
+  let isPressed = false, beganHere = false, ignored
   const ignore = event => {
+    ignored = event
     event.preventDefault()
     event.stopPropagation()
   }
@@ -250,7 +253,7 @@ function ignoreEarlierGesture(form) {
   }, {capture: true})
   form.addEventListener('keydown', event => {
     const [previous] = lastInputs
-    const isSecond = previous?.key === 'Enter' && !form.contains(previous.target) &&
+    const isSecond = previous?.key === 'Enter' && (previous === ignored || !form.contains(previous.target)) &&
       event.timeStamp - previous.timeStamp < doubleClickTime
     if (event.key === 'Enter' && (event.repeat || isSecond)) ignore(event)
   })

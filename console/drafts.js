@@ -98,6 +98,9 @@ function combine(/** @type {ChangeSet[]} */ sets) {
   return new Map(all.pending)
 }
 
+/** Returns the set that holds the input of a review of several. */
+const inputHolder = (/** @type {ChangeSet[]} */ sets) => sets.find(({pending}) => pending.length > 0)
+
 /** Returns the keys that get a temporary value from a promotion, unless someone has kept that since. */
 async function findTemporary(changes) {
   const promoted = changes.filter(([, {to}]) => to?.temporary)
@@ -126,7 +129,7 @@ export async function reviewChanges(sets, plan = {}) {
   return reviewBatch(ns, {
     ...plan,
     title: [`Review ${count(changes.size, 'change')} to `, mono(ns)],
-    input: sets.find(({pending}) => pending.length > 0),
+    input: inputHolder(sets),
     request: batchRequest(ns,
       all.map(([key, {base, to}]) => [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0}])),
     verb: deletions === changes.size ? 'Delete' : 'Save',
@@ -162,6 +165,7 @@ async function currentEntries(ns, keys) {
  */
 async function resolveConflicts(sets, plan, error) {
   const {ns} = sets[0], changes = combine(sets), holderOf = key => sets.findLast(set => set.changes.has(key))
+  const input = inputHolder(sets)?.input // that set may lose its last change
   let hasMovedOn = watchUser()
   const [current] = await Promise.all([currentEntries(ns, [...changes.keys()]), loadReverts()])
   const theirs = key => current.get(key) ?? null
@@ -183,7 +187,10 @@ async function resolveConflicts(sets, plan, error) {
     reverting.length > 0 && callout('warning', 'Their change to ', mono(listKeys(reverting)),
       ' is temporary. To make it permanent, open the setting and click Keep change.'),
   ]
-  const again = note => reviewChanges(sets, {...plan, notes: [plan.notes, done, note]})
+  const again = note => {
+    Object.assign(inputHolder(sets) ?? {}, input)
+    return reviewChanges(sets, {...plan, notes: [plan.notes, done, note]})
+  }
 
   const [key] = stale.find(([key]) => !settled.has(key)) ?? []
   if (!key) return again()
@@ -217,8 +224,10 @@ function showConflict(set, key, theirs, {event, onResolved, onCancel}) {
   const keep = to => resolve([[key, {...change, base: theirs, to}]])
   const overwrite = () => {
     if (!to && theirs && other) { // a plain rename moves their value, and an edited one stays as secret as theirs
-      const moved = isSame(other.to, base) ? {value: theirs.value, type: theirs.type}
-        : {...other.to, isSecret: other.to.isSecret || isSealed(theirs.value)}
+      const staysSecret = other.to.isSecret || isSealed(theirs.value)
+      const movesTheirs = isSame(other.to, base) || staysSecret && !other.to.value // no secret is empty
+      const moved = !movesTheirs ? {...other.to, isSecret: staysSecret}
+        : {value: theirs.value, type: theirs.type, isSecret: staysSecret && !!theirs.value && !isSealed(theirs.value)}
       set.put([[pair, {...other, to: moved}]])
     }
     return keep(to && {...to, isSecret})

@@ -37,12 +37,11 @@ const unfinished = new Map()
 /**
  * Returns a promotion for each source entry that would change the target. It uses the target's spelling
  * of the key. Its value is an empty secret if either side is a secret, or if the key is new and
- * secrets holds its variable name.
+ * secrets holds its variable name. sourceKeys includes those that are not promoted.
  * @returns {Promotion[]}
  */
-function planPromotion(sources, targets, secrets) {
+function planPromotion(sources, sourceKeys, targets, secrets) {
   const bySpelling = Map.groupBy(targets, ({key}) => spellingID(key))
-  const sourceKeys = new Set(sources.map(({key}) => key))
   const taken = new Set()
   return sources.flatMap(source => {
     const spellings = bySpelling.get(spellingID(source.key)) ?? []
@@ -135,8 +134,11 @@ function promotionFields(promotions, to, typed) {
 const keysNote = (tone, text, keys) => keys.length > 0 &&
   callout(tone, text, mono(keys.slice(0, 10).join(', ')), keys.length > 10 && ` and ${keys.length - 10} more`)
 
-/** Opens the dialog that promotes keys. It never deletes. onDone is called once they are saved or kept. */
-export async function promote(from, to, keys, onDone) {
+/**
+ * Opens the dialog that promotes keys. It never deletes. onDone is called once they are saved or kept.
+ * input is that of the review.
+ */
+export async function promote(from, to, keys, onDone, input = {comment: 'Promote from ' + from}) {
   const hasMovedOn = watchUser()
   const [all, targets, knownSecrets] = await Promise.all([
     getEntries(from), getEntries(to), secretVariables([to, ...siblingsOf(state.namespaces, to)]), loadReverts(),
@@ -145,7 +147,7 @@ export async function promote(from, to, keys, onDone) {
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
   const direction = `${from} ${to}`, typed = unfinished.get(direction) ?? new Map()
   unfinished.set(direction, typed)
-  const promotions = planPromotion(sources, targets, knownSecrets).map(planned =>
+  const promotions = planPromotion(sources, new Set(all.map(({key}) => key)), targets, knownSecrets).map(planned =>
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const planned = new Set(promotions.map(({source}) => source))
@@ -174,7 +176,7 @@ export async function promote(from, to, keys, onDone) {
     const isTemporary = temporary.has(source) && value === source.value
     const origin = isTemporary && {temporary: {ns: from, key: source.key, revision: source.revision}}
     return [key, {base, to: {value, type, isSecret, ...origin}}]
-  }), {comment: 'Promote from ' + from})
+  }), input)
   const forget = () => { for (const {key} of promotions) typed.delete(key) }
   const finish = () => {
     forget()
@@ -203,8 +205,9 @@ export async function promote(from, to, keys, onDone) {
     actions: [cancelButton('Cancel', forget), button('Keep as draft', keep), submitButton('Review')],
     onSubmit() {
       if (!promotions.some(isChange)) return showError('Nothing to promote. Enter or change a value.')
-      const plan = {onBack: () => promote(from, to, keys, onDone), onCancel: forget, onCommit: finish}
-      return reviewChanges([toChangeSet()], plan).catch(error => {
+      const set = toChangeSet()
+      const plan = {onBack: () => promote(from, to, keys, onDone, set.input), onCancel: forget, onCommit: finish}
+      return reviewChanges([set], plan).catch(error => {
         fill(rejection, explainRejection(to, error))
         rejection.scrollIntoView({block: 'nearest'})
       })
