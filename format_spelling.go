@@ -35,6 +35,12 @@ func hides(owner, key string) bool {
 // areTwins reports whether one of two keys hides the other.
 func areTwins(a, b string) bool { return hides(a, b) || hides(b, a) }
 
+// isHidden reports whether another of keys hides key.
+func isHidden[V any](keys map[string]V, key string) bool {
+	_, hasOwner := keys[envName(key)]
+	return hasOwner && hides(envName(key), key)
+}
+
 // groupKeys returns the keys of a map by their id, in order.
 func groupKeys[V any](values map[string]V, id func(string) string) map[string][]string {
 	groups := map[string][]string{}
@@ -111,9 +117,8 @@ func checkVisible[V any](stored map[string]V, set, deleted []string) error {
 	slices.Sort(written)
 	for _, key := range set {
 		owner := envName(key)
-		_, isStored := stored[owner]
 		_, isWritten := slices.BinarySearch(written, owner)
-		if isStored && !isWritten && hides(owner, key) {
+		if isHidden(stored, key) && !isWritten {
 			return errConflict.quotef("the key %s hides %s from applications, so writing only that has no effect; "+
 				"write to %[1]s instead, or delete one of them", truncate(owner, 100), truncate(key, 100))
 		}
