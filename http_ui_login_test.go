@@ -90,7 +90,7 @@ func TestConsoleSignOut(t *testing.T) {
 func TestConsoleSearchText(t *testing.T) {
 	t.Parallel()
 	b, n := openBrowser(t), consoleCluster(t).nodes[0]
-	n.patch(t, "console-typed", `{"first":"swordfish-1","second":"swordfish-2"}`)
+	n.patch(t, "console-searched", `{"first":"swordfish-1","second":"swordfish-2"}`)
 	p := b.openSignedIn(n, adminKey, "")
 	p.evalString(`(realFetch => {
 		window.fetch = async (url, init) => { if (url.includes('find=')) await window.delay; return realFetch(url, init) }
@@ -100,7 +100,7 @@ func TestConsoleSearchText(t *testing.T) {
 		p.fill("Search settings by name, value or comment", text)
 		p.press("Enter")
 		p.evalString(`respond()`)
-		p.waitHash("#/console-typed/" + key)
+		p.waitHash("#/console-searched/" + key)
 		p.evalString(`history.back()`)
 		p.waitText(text, "#main mark")
 	}
