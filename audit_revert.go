@@ -5,6 +5,7 @@ package main
 
 import (
 	"encoding/binary"
+	"encoding/json/v2"
 	"fmt"
 	"iter"
 	"maps"
@@ -12,8 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // A revert is the scheduled rollback of a temporary change. It stores the old values itself, because

@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"encoding/json/v2"
 	"fmt"
 	"io"
 	"maps"
@@ -17,7 +18,6 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
-	"github.com/go-json-experiment/json"
 )
 
 // TestTeam plays a team whose admin holds no private key, from the first rule to a restore.

@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +14,6 @@ import (
 	"strings"
 
 	"filippo.io/age"
-	"github.com/go-json-experiment/json"
 )
 
 // othersAny holds the permissions of other users.

@@ -6,6 +6,7 @@ package main
 import (
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/json/v2"
 	"fmt"
 	"io"
 	"log"
@@ -24,7 +25,6 @@ import (
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
-	"github.com/go-json-experiment/json"
 	"go.yaml.in/yaml/v3"
 )
 

@@ -1,7 +1,7 @@
 # A minimal non-root image with only the static binary. Build it from the repository root:
 #
 #   docker build -f deploy/Dockerfile -t confman .
-FROM golang:1.26 AS build
+FROM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

@@ -21,7 +21,7 @@ jobs:
         stage: [test, lint, race, release, integration, compatibility, bench]
     # The script needs root on Debian. Its tests create namespaces, cgroups and loop devices.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
       volumes: ['/dev:/dev']
     steps:
@@ -46,7 +46,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: '1.26'
+          go-version: '1.27'
           check-latest: true
       - run: go test -timeout 30m ./...
       - run: go test -run '^$' -bench Targets -benchtime 1x -short

@@ -21,7 +21,7 @@ jobs:
           fetch-depth: 0 # Go derives the version from the git history
       - uses: actions/setup-go@v6
         with:
-          go-version: '1.26' # go-version-file would select 1.26.0, without the security fixes
+          go-version: '1.27' # go-version-file would select 1.27.0, without the security fixes
           check-latest: true
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: go test -run '^$' -bench Targets # without -short, a missed target fails
