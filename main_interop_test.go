@@ -156,21 +156,21 @@ var clientGenerators = map[string]struct {
 }{
 	"oapi-codegen": {
 		[][]string{{"go", "install", "github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0"}},
-		goBuildSteps("github.com/oapi-codegen/runtime@v1.10.0"),
+		goBuildSteps("github.com/oapi-codegen/runtime@v1.11.1"),
 		[]string{"./client"},
 	},
 	"ogen": {
-		[][]string{{"go", "install", "github.com/ogen-go/ogen/cmd/ogen@v1.25.0"}},
-		goBuildSteps("github.com/ogen-go/ogen@v1.25.0"),
+		[][]string{{"go", "install", "github.com/ogen-go/ogen/cmd/ogen@v1.27.0"}},
+		goBuildSteps("github.com/ogen-go/ogen@v1.27.0"),
 		[]string{"./client"},
 	},
 	"openapi-typescript": {
-		[][]string{npmInstall("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20")},
+		[][]string{npmInstall("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@26")},
 		[][]string{{"npx", "tsc", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "main.ts"}},
 		[]string{"node", "main.js"},
 	},
 	"nswag": {
-		[][]string{{"dotnet", "--version"}, npmInstall("nswag@14.7.1")},
+		[][]string{{"dotnet", "--version"}, npmInstall("nswag@14.8.0")},
 		[][]string{{"dotnet", "build", "--disable-build-servers", "--output", "out"}},
 		[]string{"dotnet", "out/client.dll"},
 	},
@@ -418,7 +418,7 @@ func TestConsulClients(t *testing.T) {
 		dir := t.TempDir()
 		writeFile(t, filepath.Join(dir, "go.mod"), "module clients\n")
 		writeFile(t, filepath.Join(dir, "main.go"), text(t, "testdata/consul.go.txt"))
-		installTool(t, dir, "go", "get", "github.com/hashicorp/consul/api@v1.34.5", "github.com/kvtools/consul@v1.0.2", "github.com/kvtools/valkeyrie@v1.0.0")
+		installTool(t, dir, "go", "get", "github.com/hashicorp/consul/api@v1.35.0", "github.com/kvtools/consul@v1.0.2", "github.com/kvtools/valkeyrie@v1.0.0")
 		run(t, "", "go", "-C", dir, "run", "-mod=mod", ".", n.api, adminKey)
 	})
 	t.Run("javascript", func(t *testing.T) {

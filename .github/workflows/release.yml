@@ -23,7 +23,7 @@ jobs:
         with:
           go-version: '1.27' # go-version-file would select 1.27.0, without the security fixes
           check-latest: true
-      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
       - run: go test -run '^$' -bench Targets # without -short, a missed target fails
       - run: deploy/release
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$PRERELEASE" dist/*
