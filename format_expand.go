@@ -514,11 +514,10 @@ func breaksURL(ref valueRef, source layerValue) bool {
 	const window = 512 // keeps the cost of a value linear
 	before := ref.before[max(0, len(ref.before)-window):]
 	after := ref.after[:min(len(ref.after), window)]
-	scheme := strings.LastIndex(before, "://")
-	if scheme < 0 {
+	_, before, isURL := strings.CutLast(before, "://")
+	if !isURL {
 		return false
 	}
-	before = before[scheme+len("://"):]
 	if userinfoStart.MatchString(before) {
 		return !validUserinfo.MatchString(source.text()) && userinfoEnd.MatchString(after)
 	}

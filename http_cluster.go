@@ -131,7 +131,7 @@ func (c *request) parseMemberRequest() (member, error) {
 	if isIncomplete {
 		return member{}, errBadRequest.errorf("address, apiPort and raftPort are required, as in %s", c.route.example)
 	}
-	m := member{nodeConfig: nodeConfig{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}}
+	m := member{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}
 	m.replica = body.Voter != nil && !*body.Voter
 	if err := m.validate(nil); err != nil {
 		return member{}, errInvalidValue.quotef("%v", err)

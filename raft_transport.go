@@ -250,7 +250,7 @@ func rejectRPC(rpc raft.RPC, err error) {
 // campaign starts an election immediately instead of after the election timeout.
 func (t *guardedTransport) campaign() {
 	t.rpcs <- raft.RPC{
-		Command:  &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}},
+		Command:  &raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax},
 		RespChan: make(chan raft.RPCResponse, 1),
 	}
 }
@@ -279,10 +279,10 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 			return
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax},
-			Term:      heartbeat.Term,
-			LastLog:   r.LastIndex(),
-			Success:   true,
+			ProtocolVersion: raft.ProtocolVersionMax,
+			Term:            heartbeat.Term,
+			LastLog:         r.LastIndex(),
+			Success:         true,
 		}, nil)
 
 		// Tell Raft that the leader is alive. If it is busy, it is most likely handling that

@@ -137,9 +137,8 @@ func splitPatternLists(source string) map[string]func() []*regexp.Regexp {
 				if !ok || strings.HasPrefix(literal, "/") { // not a pattern, or a comment
 					continue
 				}
-				end := strings.LastIndex(literal, "/")
-				flags := strings.TrimSuffix(literal[end+1:], ",")
-				list = append(list, regexp.MustCompile("(?"+flags+":"+literal[:end]+")"))
+				pattern, flags, _ := strings.CutLast(strings.TrimSuffix(literal, ","), "/")
+				list = append(list, regexp.MustCompile("(?"+flags+":"+pattern+")"))
 			}
 			return list
 		})
