@@ -265,9 +265,16 @@ func TestOpenAPIGenerators(t *testing.T) {
 
 	paths, _ := spec.resolve("/paths")
 	for path, item := range paths.(map[string]any) {
-		for method := range item.(map[string]any) {
+		for method, operation := range item.(map[string]any) {
 			if method == "parameters" {
 				continue
+			}
+			// They also name types after each operation.
+			id := operation.(map[string]any)["operationId"].(string)
+			for _, suffix := range []string{"Response", "Params"} {
+				if kind := names[strings.ToLower(id+suffix)]; kind != "" {
+					t.Errorf("the type %s%s collides with a name in components/%s", id, suffix, kind)
+				}
 			}
 			ptr := "/paths/" + escapePointer(path) + "/" + method + "/responses"
 			all, _ := spec.resolve(ptr)
