@@ -535,26 +535,38 @@ func TestConsulLargeList(t *testing.T) {
 }
 
 // TestForwardLimits checks that forwarding accepts whatever the leader accepts directly: headers of
-// the maximum size, and many concurrent writes. A burst must not evict other handshakes on the
-// leader's Raft port.
+// the maximum size and number, and many concurrent writes. A burst must not evict other handshakes on
+// the leader's Raft port.
 func TestForwardLimits(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	leader, followers := c.roles()
 	follower := followers[0]
-	header := []string{"X-API-Key: " + adminKey}
-	for range 16000 { // net/http adds a space to each of these
-		header = append(header, "a:")
-	}
-	for _, n := range []*node{leader, follower} {
+	isAccepted := func(n *node, lines int) (ok bool) {
+		line := "a:" + strings.Repeat("x", 127) // 500 of these fill Limits.MaxHeaderBytes
+		header := append(slices.Repeat([]string{line}, lines), "X-API-Key: "+adminKey)
 		eventually(t, waitTimeout, func() error {
 			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: header, body: []byte(`{"value":"v"}`)}
 			resp, err := r.send()
-			if err == nil && resp.status/100 != 2 {
-				err = fmt.Errorf("PUT on %s: got %v, want success", n.id, resp)
+			if err != nil {
+				return err
 			}
-			return err
+			if ok = resp.status/100 == 2; !ok && resp.status != http.StatusRequestHeaderFieldsTooLarge {
+				return fmt.Errorf("PUT on %s: got %v, want success or 431", n.id, resp)
+			}
+			return nil
 		})
+		return ok
+	}
+	lines := 490
+	for lines < 500 && isAccepted(leader, lines+1) {
+		lines++
+	}
+	if lines == 490 || lines == 500 {
+		t.Errorf("the leader accepts %d further header lines, want 500 lines in all", lines)
+	}
+	if !isAccepted(follower, lines) {
+		t.Errorf("a follower refuses %d further header lines, which the leader accepts", lines)
 	}
 	_, before, err := follower.status()
 	if err != nil {
