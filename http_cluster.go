@@ -268,6 +268,7 @@ func (c *request) pathNodeID() (string, error) {
 // that forwarded the request.
 func (s *server) lockMembership(c *request) (ctx context.Context, release func(), err error) {
 	c.untimed = true
+	c.leaveWriteGate() // this request, or the one that holds the lock, may hand over
 	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())*3/4)
 	mu := &s.node.members.changeMu
 	if !pollUntil(ctx, mu.TryLock) {
@@ -305,14 +306,6 @@ func (s *server) stepDownAndForward(c *request) error {
 	if err := s.node.stepDown(); err != nil {
 		return &problem{kind: errUnavailable, cause: err, detail: "no other node could take over as leader; try again"}
 	}
-	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
-	defer cancel()
-	pollUntil(ctx, s.node.hasLeader)
-	// The new leader rejects the request until it has confirmed its leadership.
-	if _, err := s.node.readIndex.leaderRevision(ctx, noBarrier); err != nil {
-		return err
-	}
-	delete(c.r.Header, headerForwarded) // allow a second hop
 	if done, err := s.routeWrite(c); done || err != nil {
 		return err
 	}

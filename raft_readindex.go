@@ -32,7 +32,7 @@ type readIndex struct {
 	quorumCall  coalescedCall    // verifiedCommitIndex
 	barrierCall coalescedCall    // barrierRevision
 	leaderCalls [2]coalescedCall // requestRevision, without and with a barrier
-	termCalls   sync.Map         // voter ID to *coalescedCall, for voterTerm
+	termCalls   sync.Map         // node ID to *coalescedCall, for peerTerm
 }
 
 // Values for the barrier argument of leaderRevision.
@@ -46,6 +46,9 @@ const (
 func (ri *readIndex) leaderRevision(ctx context.Context, barrier bool) (uint64, error) {
 	for {
 		leader := ri.node.leaderID()
+		if leader == "" && ri.node.failover.awaitLeader(ctx) {
+			continue
+		}
 		if leader == "" {
 			return 0, errNoLeader.errorf("no leader is known; try again")
 		}
@@ -55,7 +58,7 @@ func (ri *readIndex) leaderRevision(ctx context.Context, barrier bool) (uint64, 
 		}
 
 		// Leadership may have changed, so retry while there is time.
-		if !ri.node.hasLeader() || !sleepContext(ctx, 20*time.Millisecond) {
+		if !sleepContext(ctx, 20*time.Millisecond) {
 			return 0, &problem{kind: errNoLeader, detail: "cannot confirm the leader with a quorum; try again", cause: err}
 		}
 	}
@@ -75,11 +78,11 @@ func (ri *readIndex) revisionFrom(ctx context.Context, leader string, barrier bo
 }
 
 // requestRevision sends the /revision RPC. The leader may need time to apply pending entries, so
-// the call can outlast rpcTimeout, but only while that node remains the leader.
+// the call can outlast leaderOverdue, but only while that node remains the leader.
 func (ri *readIndex) requestRevision(leader, path string) (uint64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), ri.node.cfg.requestTimeout())
 	defer cancel()
-	timer := time.AfterFunc(rpcTimeout, func() {
+	timer := time.AfterFunc(ri.node.leaderOverdue(), func() {
 		if pollUntil(ctx, func() bool { return ri.node.leaderID() != leader }) {
 			cancel()
 		}
@@ -142,6 +145,18 @@ func (ri *readIndex) linearizableRevision(ctx context.Context, barrier bool) (ui
 	return ri.node.store.applied().Revision, nil
 }
 
+// confirmLeadership returns an error unless this node is the leader of the given term, and no later one
+// had been elected when the call began.
+func (ri *readIndex) confirmLeadership(ctx context.Context, term uint64) error {
+	if _, err := ri.quorumCall.do(ctx, ri.verifiedCommitIndex); err != nil {
+		return err
+	}
+	if ri.node.leaderTerm.Load() != term {
+		return errNotCurrentLeader
+	}
+	return nil
+}
+
 // barrierRevision commits a no-op and returns the revision after it is applied.
 func (ri *readIndex) barrierRevision() (uint64, error) {
 	if !ri.node.isLeader() {
@@ -200,12 +215,17 @@ func (ri *readIndex) verifyQuorum(term uint64) error {
 	return fmt.Errorf("no quorum in term %d: %w", term, errors.Join(errs...))
 }
 
-// voterTerm returns a voter's current term, or localTerm for this node. At most one such RPC is in
-// flight to each voter, so requests do not pile up on a slow one.
+// voterTerm returns a voter's current term, or localTerm for this node.
 func (ri *readIndex) voterTerm(ctx context.Context, id string, localTerm uint64) (uint64, error) {
 	if id == ri.node.id {
 		return localTerm, nil
 	}
+	return ri.peerTerm(ctx, id)
+}
+
+// peerTerm asks another node for its current term. At most one such RPC is in flight to each node, so
+// requests do not pile up on a slow one.
+func (ri *readIndex) peerTerm(ctx context.Context, id string) (uint64, error) {
 	if err := ri.node.histories.conflict(id); err != nil {
 		return 0, err // its term belongs to another cluster
 	}

@@ -59,8 +59,10 @@
 //     Needed until Raft checks for space first.
 //   - guardedTransport.matchSnapshot: after one lost response, a follower receives the same snapshot
 //     until the leader changes. Needed until Raft compares the previous entry with its snapshot.
-//   - guardedTransport.redialing: an election fails on pooled connections that a restart broke.
-//     Needed until Raft redials.
+//   - failover.monitor: a failover takes two to three election timeouts. Needed until Raft lets its
+//     user report a lost leader.
+//   - guardedTransport.redialing: on pooled connections that a restart or a firewall broke, an election
+//     fails, or a leader backs off until its followers replace it. Needed until Raft redials.
 //   - inboundRaftConn: a leader that stalls while sending a snapshot keeps the receiver from
 //     voting. Needed until Raft receives snapshots outside its main loop.
 
@@ -72,6 +74,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -202,6 +205,7 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 	case *raft.AppendEntriesRequest:
 		if cmd.Term >= t.node.term() {
 			t.node.oldCluster.followedTerm.Store(cmd.Term)
+			t.node.failover.heardFrom(rpcSender(rpc), cmd.Term)
 		}
 		// Beyond the entries in this request, the local log may hold some that were never
 		// committed. Cap the commit index so that Raft does not apply them.
@@ -245,14 +249,6 @@ func rejectRPC(rpc raft.RPC, err error) {
 		io.Copy(io.Discard, rpc.Reader) // the sender reads the response only after the whole snapshot
 		rpc.Respond(nil, err)
 	}()
-}
-
-// campaign starts an election immediately instead of after the election timeout.
-func (t *guardedTransport) campaign() {
-	t.rpcs <- raft.RPC{
-		Command:  &raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax},
-		RespChan: make(chan raft.RPCResponse, 1),
-	}
 }
 
 // SetHeartbeatHandler implements raft.Transport. It ignores Raft's handler, which runs concurrently
@@ -312,10 +308,8 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 	for {
 		m, isMember := t.node.members.get(string(id))
 		var err error
-		if conflict := t.node.histories.conflict(m.Id); conflict != nil {
-			err = peerDialError(m.Id, conflict)
-		} else if m.hasJoined() {
-			err = t.NetworkTransport.AppendEntries(id, to, args, resp)
+		if m.hasJoined() {
+			err = t.redialing(id, func() error { return t.NetworkTransport.AppendEntries(id, to, args, resp) })
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
@@ -430,9 +424,10 @@ func (t *guardedTransport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, a
 	return t.redialing(id, func() error { return t.NetworkTransport.TimeoutNow(id, to, args, resp) })
 }
 
-// redialing sends an RPC of an election, and repeats it until it has tried a new connection. Pooled
-// ones break when a peer restarts, and each would cost an election timeout. Always dialing would
-// cost a TLS handshake for every vote, and nodes with little CPU time would never finish one.
+// redialing sends an RPC, and repeats it until it has tried a new connection. Pooled ones break when a
+// peer restarts or a firewall resets them. Each would cost a candidate an election timeout, and a
+// leader a heartbeat. Always dialing would cost a TLS handshake for every vote, and nodes with little
+// CPU time would never finish one.
 func (t *guardedTransport) redialing(id raft.ServerID, send func() error) error {
 	if conflict := t.node.histories.conflict(string(id)); conflict != nil { // a connection may predate it
 		return peerDialError(string(id), conflict)
@@ -441,12 +436,21 @@ func (t *guardedTransport) redialing(id raft.ServerID, send func() error) error 
 	for attempt := 0; ; attempt++ {
 		err := send()
 		isOver := time.Since(start) > t.node.electionTimeout()
-		triedNewConnection := isDialError(err) || attempt == maxPooledConns
-		isLastAttempt := triedNewConnection || isOver
-		if err == nil || isLastAttempt {
+		if !isBrokenConnection(err) || attempt == maxPooledConns || isOver {
 			return err
 		}
 	}
+}
+
+// isBrokenConnection reports whether an RPC failed because an established connection was closed or reset.
+func isBrokenConnection(err error) bool {
+	if decoding, ok := err.(interface{ Cause() error }); ok { // msgpack's errors have no Unwrap
+		err = decoding.Cause()
+	}
+	if _, isNetwork := errors.AsType[*net.OpError](err); isNetwork {
+		return !isDialError(err) && !errors.Is(err, os.ErrDeadlineExceeded)
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // A raftStream adapts a network to raft.StreamLayer. Closing it closes the whole network.

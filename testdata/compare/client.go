@@ -22,7 +22,7 @@ import (
 type client interface {
 	isLeader() bool
 	get(key string, linearizable bool) error // fails unless it receives a value
-	put(key, value string) error
+	put(ctx context.Context, key, value string) error
 	putAll(values map[string]string) error
 
 	// watch watches all keys until ctx is canceled. await returns when a key is set to the value.
@@ -39,8 +39,8 @@ var (
 	httpClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 512}}
 )
 
-func (c confmanClient) do(method, path, body string) ([]byte, error) {
-	req, err := http.NewRequest(method, string(c)+path, strings.NewReader(body))
+func (c confmanClient) do(ctx context.Context, method, path, body string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, method, string(c)+path, strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,9 @@ func (c confmanClient) do(method, path, body string) ([]byte, error) {
 }
 
 func (c confmanClient) isLeader() bool {
-	status, err := c.do("GET", "/health/ready", "")
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	status, err := c.do(ctx, "GET", "/health/ready", "")
 	return err == nil && strings.Contains(string(status), `"role":"leader"`)
 }
 
@@ -67,22 +69,22 @@ func (c confmanClient) get(key string, linearizable bool) error {
 	if linearizable {
 		path += "?consistent"
 	}
-	entry, err := c.do("GET", path, "")
+	entry, err := c.do(context.Background(), "GET", path, "")
 	if err == nil && len(entry) < valueSize {
 		err = fmt.Errorf("%s has no value: %s", key, entry)
 	}
 	return err
 }
 
-func (c confmanClient) put(key, value string) error {
-	_, err := c.do("PUT", namespacePath+"/"+key, `{"value":"`+value+`"}`)
+func (c confmanClient) put(ctx context.Context, key, value string) error {
+	_, err := c.do(ctx, "PUT", namespacePath+"/"+key, `{"value":"`+value+`"}`)
 	return err
 }
 
 func (c confmanClient) putAll(values map[string]string) error {
 	body, err := json.Marshal(values)
 	if err == nil {
-		_, err = c.do("PATCH", namespacePath, string(body))
+		_, err = c.do(context.Background(), "PATCH", namespacePath, string(body))
 	}
 	return err
 }
@@ -136,8 +138,8 @@ func (c etcdClient) get(key string, linearizable bool) error {
 	return err
 }
 
-func (c etcdClient) put(key, value string) error {
-	_, err := c.Put(context.Background(), key, value)
+func (c etcdClient) put(ctx context.Context, key, value string) error {
+	_, err := c.Put(ctx, key, value)
 	return err
 }
 

@@ -23,8 +23,9 @@ const clusterSize = 3
 type cluster struct {
 	name    string
 	dir     string // holds the nodes' data directories
-	nodes   []*exec.Cmd
-	clients []client // one for each node
+	hosts   []host
+	nodes   []*exec.Cmd // one for each host
+	clients []client    // likewise
 }
 
 // lastPort is below the ephemeral range, so that no outgoing connection holds a node's port.
@@ -39,11 +40,14 @@ func (c *cluster) startConfman(binary string) error {
 	if err := os.Mkdir(c.dir, 0o700); err != nil {
 		return err
 	}
+	if err := c.addHosts(); err != nil {
+		return err
+	}
 	var nodes []string
-	for i := range clusterSize {
+	for i, h := range c.hosts {
 		port := nextPort()
-		nodes = append(nodes, fmt.Sprintf(`{"Id":"n%d","Address":"127.0.0.1","ApiPort":%d,"RaftPort":%d}`, i, port, nextPort()))
-		c.clients = append(c.clients, confmanClient(fmt.Sprint("http://127.0.0.1:", port)))
+		nodes = append(nodes, fmt.Sprintf(`{"Id":"n%d","Address":%q,"ApiPort":%d,"RaftPort":%d}`, i, h.address, port, nextPort()))
+		c.clients = append(c.clients, confmanClient(h.url(port)))
 	}
 	config := filepath.Join(c.dir, "confman.json")
 	text := fmt.Appendf(nil, `{"Cluster":{"Nodes":[%s]},"Auth":{"ApiKeys":[{"Key":%q,"Name":"compare","Role":"admin"}]}}`,
@@ -65,13 +69,16 @@ func (c *cluster) startEtcd() error {
 	if err != nil {
 		return err
 	}
-	var peers []string
-	for i := range clusterSize {
-		peers = append(peers, fmt.Sprintf("e%d=http://127.0.0.1:%d", i, nextPort()))
+	if err := c.addHosts(); err != nil {
+		return err
 	}
-	for _, peer := range peers {
+	var peers []string
+	for i, h := range c.hosts {
+		peers = append(peers, fmt.Sprintf("e%d=%s", i, h.url(nextPort())))
+	}
+	for i, peer := range peers {
 		name, peerURL, _ := strings.Cut(peer, "=")
-		url := fmt.Sprint("http://127.0.0.1:", nextPort())
+		url := c.hosts[i].url(nextPort())
 		err := c.startNode(self, "etcd", "--name", name, "--data-dir", filepath.Join(c.dir, name),
 			"--listen-client-urls", url, "--advertise-client-urls", url,
 			"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
@@ -88,16 +95,44 @@ func (c *cluster) startEtcd() error {
 	return nil
 }
 
+func (c *cluster) addHosts() error {
+	for range clusterSize {
+		h, err := newHost()
+		if err != nil {
+			return err
+		}
+		c.hosts = append(c.hosts, h)
+	}
+	return nil
+}
+
+// startNode starts a node on the next host.
 func (c *cluster) startNode(binary string, args ...string) error {
-	cmd := exec.Command(binary, args...)
-	// Pass on only the settings of Go's runtime. Others may select a server or a proxy.
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return !strings.HasPrefix(v, "GO") })
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd := c.hosts[len(c.nodes)].command(binary, args...)
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	c.nodes = append(c.nodes, cmd)
 	return nil
+}
+
+// restartNode starts a node again after it has exited.
+func (c *cluster) restartNode(i int) error {
+	cmd := newCommand(c.nodes[i].Path, c.nodes[i].Args[1:]...)
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	c.nodes[i] = cmd
+	return nil
+}
+
+// newCommand returns a command that cannot outlive this program.
+func newCommand(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(name, args...)
+	// Pass on only the settings of Go's runtime. Others may select a server or a proxy.
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return !strings.HasPrefix(v, "GO") })
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd
 }
 
 func (c *cluster) stop() {

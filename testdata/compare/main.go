@@ -8,13 +8,16 @@
 //
 // Usage:
 //
-//	go run . [-run REGEXP | -sync DELAY,...] [-turns N] [-short] [BINARY...]
+//	go run . [-run REGEXP] [-sync DELAY,... | -failover] [-turns N] [-short] [BINARY...]
 //
 // Without arguments it builds Confman from this checkout. Several binaries are all measured in the
 // same run, which shows the effect of a change.
 //
 // With -sync it measures latency on slow disks instead, and a ratio above 1 is slower than etcd.
 // Each delay adds to the real disk's time, so set TMPDIR to a tmpfs to measure the delay alone.
+//
+// With -failover it measures how long writes stall when the leader fails. That needs the commands ip
+// and nsenter, and permission to create a user namespace.
 package main
 
 import (
@@ -41,10 +44,11 @@ import (
 const valueSize = 256 // bytes
 
 var (
-	filter = flag.String("run", "", "measure only the workloads that match this `regexp`, such as Writes/64")
-	syncs  = flag.String("sync", "", "measure latency with each of these `delays` per disk sync, such as 2ms,10ms")
-	turns  = flag.Int("turns", 9, "turns per system and workload")
-	short  = flag.Bool("short", false, "only check that the program works")
+	filter   = flag.String("run", "", "measure only the workloads that match this `regexp`, such as Writes/64")
+	syncs    = flag.String("sync", "", "measure latency with each of these `delays` per disk sync, such as 2ms,10ms")
+	failover = flag.Bool("failover", false, "measure how long writes stall when the leader fails")
+	turns    = flag.Int("turns", 9, "turns per system and workload")
+	short    = flag.Bool("short", false, "only check that the program works")
 
 	keyCount   = 100_000
 	turnLength = time.Second
@@ -93,8 +97,8 @@ func run(binaries []string) error {
 	if err != nil {
 		return err
 	}
-	if len(delays) > 0 && *filter != "" {
-		return errors.New("-run and -sync cannot be combined")
+	if len(delays) > 0 && (*filter != "" || *failover) {
+		return errors.New("-sync cannot be combined with -run or -failover")
 	}
 	dir, err := os.MkdirTemp("", "confman-compare")
 	if err != nil {
@@ -108,6 +112,10 @@ func run(binaries []string) error {
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("build Confman: %w\n%s", err, out)
 		}
+	}
+
+	if *failover && !isIsolated() {
+		return runIsolated(binaries)
 	}
 
 	var disk slowDisk
@@ -139,6 +147,9 @@ func run(binaries []string) error {
 	fmt.Printf("etcd %s, %s, %d cores, %d keys\n\n", version.Version, runtime.Version(), runtime.NumCPU(), keyCount)
 	if len(delays) > 0 {
 		return disk.compare(clusters, delays)
+	}
+	if *failover {
+		return compareFailover(clusters, selected)
 	}
 	fmt.Println("| Workload | Clients | System | Requests/s | Ratio | p50 (ms) | p99 (ms) | Server CPU (µs/request) |")
 	fmt.Println("|---|--:|---|--:|--:|--:|--:|--:|")
@@ -190,9 +201,13 @@ func (r *result) quantile(q float64) float64 {
 // takeTurns runs the clusters' turns in random order, and returns one result for each cluster.
 func takeTurns[R any](clusters []*cluster, op operation, runTurn func(*cluster, *R) error) ([]R, error) {
 	results := make([]R, len(clusters))
-	for turn := range 1 + *turns {
-		if turn == 1 {
-			clear(results) // the first turn is a warm-up
+	warmUps := 1
+	if *short {
+		warmUps = 0
+	}
+	for turn := range warmUps + *turns {
+		if turn == warmUps {
+			clear(results)
 		}
 		for _, i := range rand.Perm(len(clusters)) {
 			if err := runTurn(clusters[i], &results[i]); err != nil {
@@ -253,14 +268,14 @@ func (op operation) prepare(ctx context.Context, c *cluster) (send func(key stri
 	follower := c.clients[(slices.Index(c.clients, leader)+1)%clusterSize]
 	switch op {
 	case write:
-		return func(key string) error { return leader.put(key, newValue()) }, nil
+		return func(key string) error { return leader.put(ctx, key, newValue()) }, nil
 	case followerWrite:
-		return func(key string) error { return follower.put(key, newValue()) }, nil
+		return func(key string) error { return follower.put(ctx, key, newValue()) }, nil
 	case followerWatch:
 		await, err := follower.watch(ctx)
 		return func(key string) error {
 			value := newValue()
-			if err := leader.put(key, value); err != nil {
+			if err := leader.put(ctx, key, value); err != nil {
 				return err
 			}
 			return await(value)

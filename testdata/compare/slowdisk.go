@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log"
 	"math/rand/v2"
@@ -186,7 +187,7 @@ func runMixedTurn(c *cluster, r *mixedResult) error {
 			samples := &r.reads
 			if i%5 == 0 {
 				samples = &r.writes
-				errs[i] = node.put(key, newValue())
+				errs[i] = node.put(context.Background(), key, newValue())
 			} else {
 				errs[i] = node.get(key, false)
 			}
