@@ -58,6 +58,7 @@ type node struct {
 	cmd     *exec.Cmd
 	exited  chan struct{} // closed when the process exits; nil before the first start
 	exitErr error         // valid once exited is closed
+	replica bool          // it is ready without a vote
 	paused  bool
 	pauses  []pause
 }

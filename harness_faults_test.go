@@ -497,6 +497,7 @@ type link struct {
 	mu      sync.Mutex             // guards the fields below
 	changed *sync.Cond             // signaled when blocked or blockIf changes
 	blocked [2]bool                // by direction
+	refuses bool                   // closes each new connection
 	blockIf func(call []byte) bool // if set, also blocks matching requests; needs plaintext
 	waiting [2]int                 // number of chunks currently blocked, by direction
 	rpcs    int                    // number of peer RPCs seen; needs plaintext
@@ -517,15 +518,24 @@ func (l *link) update(f func()) {
 // proxy serves one connection until either end closes it.
 func (l *link) proxy(from net.Conn) {
 	l.mu.Lock()
-	addr, roundTrip := l.to, l.roundTrip
+	addr, roundTrip, refuses := l.to, l.roundTrip, l.refuses
 	l.mu.Unlock()
+	if refuses {
+		from.Close()
+		return
+	}
 	time.Sleep(roundTrip)
 	to, err := net.Dial("tcp", addr)
 	if err != nil {
 		from.Close()
 		return
 	}
-	l.update(func() { l.conns[from], l.conns[to] = true, true })
+	l.update(func() {
+		l.conns[from], l.conns[to] = true, true
+		if l.refuses { // since the check above
+			from.Close()
+		}
+	})
 	var pumps sync.WaitGroup
 	pumps.Go(func() { l.pump(from, to, outbound) })
 	pumps.Go(func() { l.pump(to, from, inbound) })
@@ -565,6 +575,24 @@ func (l *link) pump(from, to net.Conn, direction int) {
 			return
 		}
 	}
+}
+
+// blockedCount returns the number of chunks blocked in one direction.
+func (l *link) blockedCount(direction int) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.waiting[direction]
+}
+
+// awaitBlocked waits until the link holds data back in one direction.
+func (l *link) awaitBlocked(tb testing.TB, direction int) {
+	tb.Helper()
+	eventually(tb, waitTimeout, func() error {
+		if l.blockedCount(direction) == 0 {
+			return errors.New("the link has blocked nothing yet")
+		}
+		return nil
+	})
 }
 
 // asNode returns the link as an address for a client.
@@ -619,6 +647,21 @@ func newLink(tb testing.TB) *link {
 // links holds a cluster's links, keyed by the IDs of the dialing node and the target.
 type links map[[2]string]*link
 
+// between returns the link from one node to another.
+func (ls links) between(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
+
+// refuse makes the network reset all connections between n and the other nodes, or accept them again.
+func (ls links) refuse(n *node, refuses bool) {
+	for ids, l := range ls {
+		if slices.Contains(ids[:], n.id) {
+			l.update(func() { l.refuses = refuses })
+			if refuses {
+				l.closeConns()
+			}
+		}
+	}
+}
+
 // partition blocks or unblocks all traffic between n and the other nodes.
 func (ls links) partition(n *node, blocked bool) {
 	for ids, l := range ls {
@@ -628,16 +671,22 @@ func (ls links) partition(n *node, blocked bool) {
 	}
 }
 
-// newLinkedCluster returns a cluster whose nodes can reach each other only through links, because
+// newLinkedCluster returns three nodes that can reach each other only through links, because
 // nothing listens on the address that each node advertises. perNode, if not nil, edits each node's
 // configuration.
 func newLinkedCluster(tb testing.TB, perNode func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
 	tb.Helper()
+	return newLinkedClusterOf(tb, 3, perNode, edits...)
+}
+
+// newLinkedClusterOf is newLinkedCluster for any number of nodes.
+func newLinkedClusterOf(tb testing.TB, size int, perNode func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
+	tb.Helper()
 	var free []*link // created first so that they outlive the nodes
-	for range 6 {
+	for range size * (size - 1) {
 		free = append(free, newLink(tb))
 	}
-	c, proxies := newCluster(tb, 3, edits...), links{}
+	c, proxies := newCluster(tb, size, edits...), links{}
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		withConfig("Cluster", "Listen", "127.0.0.1")(doc)
 		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {

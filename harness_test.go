@@ -878,7 +878,7 @@ func (n *node) checkReady() error {
 		return fmt.Errorf("%s: /health/ready: %d %+v", n.id, code, st)
 	}
 	// A node that missed the bootstrap is promoted shortly after it becomes ready.
-	if st.Role == "nonvoter" {
+	if st.Role == "nonvoter" && !n.replica {
 		return fmt.Errorf("%s is not a voter yet: %+v", n.id, st)
 	}
 	return nil

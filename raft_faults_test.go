@@ -540,10 +540,65 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 // conditional writes must be linearizable across all nodes.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	rng := seededRand(t)
-	c, proxies := newLinkedCluster(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
-	c.useSmallLog()
+	c, proxies := newFaultCluster(t, 3)
 	c.start()
+	playFaults(t, c, proxies)
+}
+
+// TestFaultsWithReplica is TestFaults for five voters and a replica.
+func TestFaultsWithReplica(t *testing.T) {
+	t.Parallel()
+	c, proxies := newFaultCluster(t, 6)
+	c.start()
+	c.makeReplica(c.followers()[0])
+	playFaults(t, c, proxies)
+}
+
+// TestFaultsDuringUpgrade is TestFaults for clusters in which some nodes run the latest release. Of five
+// nodes, the three upgraded ones can replace a leader without Raft's timers.
+func TestFaultsDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	previous := releaseBinary(t, latestRelease)
+	for _, size := range []int{3, 5} {
+		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
+			c, proxies := newFaultCluster(t, size)
+			for _, n := range c.nodes[:size/2] {
+				n.exe = previous
+			}
+			c.start()
+			eventually(t, waitTimeout, func() error { // an upgrade leaves the leader for last
+				if leader := c.leader(); leader.exe == "" {
+					leader.moveLeader(t, c.nodes[0])
+					return errors.New("an upgraded node was the leader")
+				}
+				return nil
+			})
+			playFaults(t, c, proxies)
+		})
+	}
+}
+
+func newFaultCluster(t *testing.T, size int) (*cluster, links) {
+	c, proxies := newLinkedClusterOf(t, size, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
+	c.useSmallLog()
+	return c, proxies
+}
+
+// makeReplica takes the vote from a follower of a linked cluster.
+func (c *cluster) makeReplica(n *node) {
+	c.tb.Helper()
+	api, raft := n.ports()
+	s := newShell(c.tb, adminKey, c.leader())
+	eventually(c.tb, waitTimeout, func() error { // until the leader has recorded that address
+		return s.command("node", "add", n.id, fmt.Sprintf("127.0.0.9:%d:%d", api, raft), "-replica").Run()
+	})
+	n.replica = true
+}
+
+// playFaults applies each fault to a running cluster, in random order, and checks what its clients saw.
+func playFaults(t *testing.T, c *cluster, proxies links) {
+	rng := seededRand(t)
+	withSmallLog := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n.exe != "" })
 	load := startWorkload(c, 12)
 	work := func() { // lets some writes through
 		t.Helper()
@@ -559,7 +614,7 @@ func TestFaults(t *testing.T) {
 			leader.start()
 		}},
 		{"a node is killed in a rewrite", func(*node, []*node) {
-			victim := c.nodes[rng.IntN(3)]
+			victim := withSmallLog[rng.IntN(len(withSmallLog))]
 			victim.awaitRewrite(rng)
 			victim.kill()
 			work()
@@ -600,6 +655,12 @@ func TestFaults(t *testing.T) {
 			waitForLeader(t, others)
 			work()
 			proxies.partition(leader, false)
+		}},
+		{"the leader's network refuses connections", func(leader *node, others []*node) {
+			proxies.refuse(leader, true)
+			waitForLeader(t, others)
+			work()
+			proxies.refuse(leader, false)
 		}},
 		{"the leader can receive but not send", func(leader *node, others []*node) {
 			setBlocked := func(blocked bool) {
@@ -1376,22 +1437,12 @@ func TestScriptsForwarded(t *testing.T) {
 	runAPIScripts(t, true)
 }
 
-// blockedCount returns the number of chunks blocked in one direction.
-func (l *link) blockedCount(direction int) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.waiting[direction]
-}
-
 // rpcCount returns the number of peer RPCs that have passed through the link.
 func (l *link) rpcCount() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.rpcs
 }
-
-// between returns the link from one node to another.
-func (ls links) between(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
 
 // checkConsistentRead checks that a linearizable read of app/k on n returns want.
 func (n *node) checkConsistentRead(tb testing.TB, want entryDoc) {
@@ -1474,11 +1525,7 @@ func TestDistantReplica(t *testing.T) {
 	c.waitReady()
 	leader, followers := c.roles()
 	far := followers[0]
-	api, raft := far.ports()
-	s := newShell(t, adminKey, leader)
-	eventually(t, waitTimeout, func() error { // until the leader has recorded that address
-		return s.command("node", "add", far.id, fmt.Sprintf("127.0.0.9:%d:%d", api, raft), "-replica").Run()
-	})
+	c.makeReplica(far)
 	far.stop()
 	far.wipe()
 	for ids, l := range links {

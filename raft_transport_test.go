@@ -364,6 +364,9 @@ func TestVotesAfterRestart(t *testing.T) {
 		"RequestPreVote": func() error {
 			return from.RequestPreVote("b", "b", &raft.RequestPreVoteRequest{}, new(raft.RequestPreVoteResponse))
 		},
+		"AppendEntries": func() error {
+			return from.AppendEntries("b", "b", &raft.AppendEntriesRequest{}, new(raft.AppendEntriesResponse))
+		},
 		"TimeoutNow": func() error {
 			return from.TimeoutNow("b", "b", &raft.TimeoutNowRequest{}, new(raft.TimeoutNowResponse))
 		},
