@@ -275,6 +275,11 @@ func (s *server) lockMembership(c *request) (ctx context.Context, release func()
 		cancel()
 		return nil, nil, errUnavailable.errorf("another membership change is in progress; try again")
 	}
+	if !s.node.isLeader() { // the lock's previous holder has handed over
+		mu.Unlock()
+		cancel()
+		return nil, nil, errLostLeadership
+	}
 	context.AfterFunc(ctx, cancel) // at the latest when the request ends
 	return ctx, sync.OnceFunc(mu.Unlock), nil
 }

@@ -229,15 +229,15 @@ type ordeal struct {
 }
 
 var ordeals = []ordeal{
-	{name: "busy", electionTimeout: 150, busyLoops: 4},
-	{name: "slow-disk", electionTimeout: 150, sync: 25 * time.Millisecond},
-	{name: "slow-disk", electionTimeout: 500, sync: 100 * time.Millisecond},
-	{name: "cpu-quota", electionTimeout: 150, milliCores: 200},
-	{name: "cpu-quota", electionTimeout: 500, milliCores: 50},
-	{name: "distant", electionTimeout: 150, roundTrip: 50 * time.Millisecond},
-	{name: "distant", electionTimeout: 500, roundTrip: 200 * time.Millisecond},
+	{name: "busy-loops=16", electionTimeout: 150, busyLoops: 16},
+	{name: "sync=25ms", electionTimeout: 150, sync: 25 * time.Millisecond},
+	{name: "sync=150ms", electionTimeout: 500, sync: 150 * time.Millisecond},
+	{name: "cpu=50m", electionTimeout: 150, milliCores: 50},
+	{name: "cpu=20m", electionTimeout: 500, milliCores: 20},
+	{name: "round-trip=100ms", electionTimeout: 150, roundTrip: 100 * time.Millisecond},
+	{name: "round-trip=200ms", electionTimeout: 500, roundTrip: 200 * time.Millisecond},
 	{name: "resets", electionTimeout: 150, resets: true},
-	{name: "resets", electionTimeout: 500, resets: true, roundTrip: 20 * time.Millisecond},
+	{name: "resets,round-trip=20ms", electionTimeout: 500, resets: true, roundTrip: 20 * time.Millisecond},
 }
 
 // BenchmarkElections counts the needless elections of this version and of the latest release, which run

@@ -306,7 +306,7 @@ func shortContext(t *testing.T) context.Context {
 // unreachablePeers fails every RPC other than Raft's own.
 var unreachablePeers = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
 
-// TestVotesAfterRestart checks that election RPCs need no handshake while a connection is open, and
+// TestVotesAfterRestart checks that votes and appends need no handshake while a connection is open, and
 // succeed although a peer's restart has broken every pooled connection.
 func TestVotesAfterRestart(t *testing.T) {
 	t.Parallel()
@@ -324,9 +324,9 @@ func TestVotesAfterRestart(t *testing.T) {
 	go func() {
 		var held []raft.RPC
 		for rpc := range openTransport(to, hclog.NewNullLogger()).Consumer() {
-			switch rpc.Command.(type) {
-			case *raft.AppendEntriesRequest: // each has its own connection until all have arrived
-				if held = append(held, rpc); len(held) == maxPooledConns {
+			switch cmd := rpc.Command.(type) {
+			case *raft.AppendEntriesRequest: // without a term, each has its own connection until all have arrived
+				if held = append(held, rpc); len(held) == maxPooledConns || cmd.Term > 0 {
 					for _, rpc := range held {
 						rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 					}
@@ -365,7 +365,7 @@ func TestVotesAfterRestart(t *testing.T) {
 			return from.RequestPreVote("b", "b", &raft.RequestPreVoteRequest{}, new(raft.RequestPreVoteResponse))
 		},
 		"AppendEntries": func() error {
-			return from.AppendEntries("b", "b", &raft.AppendEntriesRequest{}, new(raft.AppendEntriesResponse))
+			return from.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, new(raft.AppendEntriesResponse))
 		},
 		"TimeoutNow": func() error {
 			return from.TimeoutNow("b", "b", &raft.TimeoutNowRequest{}, new(raft.TimeoutNowResponse))
