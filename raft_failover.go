@@ -191,20 +191,31 @@ func (t *guardedTransport) campaign() {
 }
 
 // awaitLeader lets a request outlast a change of leader. It waits until this node leads, or next hears
-// from its leader. It gives up two election timeouts after the last contact, so that a node without a
+// from its leader. It gives up two election timeouts after lastHadLeader, so that a node without a
 // quorum keeps no client waiting.
 func (f *failover) awaitLeader(ctx context.Context) bool {
 	n, last := f.node, f.contact.Load()
-	if last == nil {
-		return false
-	}
-	ctx, cancel := context.WithDeadline(ctx, last.at.Add(2*n.electionTimeout()))
+	ctx, cancel := context.WithDeadline(ctx, f.lastHadLeader().Add(2*n.electionTimeout()))
 	defer cancel()
 	return pollUntil(ctx, func() bool {
 		latest := f.contact.Load()
 		isFollowing := latest != last && n.leaderID() == latest.leader
 		return isFollowing || n.isLeader()
 	})
+}
+
+// lastHadLeader returns when this node last led, voted, or heard from a leader, or the zero time.
+func (f *failover) lastHadLeader() (t time.Time) {
+	if f.node.leaderTerm.Load() != 0 { // it may be stepping down, and Raft notes that only afterwards
+		return time.Now()
+	}
+	if r := f.node.raft.Load(); r != nil {
+		t = r.LastContact()
+	}
+	if last := f.contact.Load(); last != nil {
+		t = laterTime(t, last.at)
+	}
+	return t
 }
 
 // awaitAbandoned waits until a leader has a successor and fails a status request, so that no response

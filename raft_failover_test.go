@@ -227,7 +227,7 @@ func TestHandoverUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
 	load := startWorkload(c, 12)
-	for i := range rounds(3, 100) {
+	for i := range slowRounds(60, 600) {
 		load.awaitWrites(20)
 		c.nodes[i%3].moveLeader(t, c.followers()[i%2])
 	}

@@ -65,6 +65,9 @@ func (f fault) runTrial(c *cluster, r *result) error {
 	}
 	w := startWriters(c, leader, f.clients)
 	defer w.stop()
+	if err := w.awaitSuccess(); err != nil {
+		return err
+	}
 	time.Sleep(turnLength/2 + rand.N(turnLength/2)) // at a random point between two heartbeats
 
 	if err := f.inject(c, leader); err != nil {
@@ -179,11 +182,8 @@ func (w *writers) awaitSuccess() error {
 	before := count()
 	for deadline := time.Now().Add(trialTimeout); count() == before; time.Sleep(retryPause) {
 		if time.Now().After(deadline) {
-			return errors.New("writes have not resumed")
+			return errors.New("no write succeeds")
 		}
-	}
-	if before == 0 {
-		return errors.New("no write succeeded before the fault")
 	}
 	return nil
 }
