@@ -227,7 +227,7 @@ func (s *server) moveLeader(c *request) error {
 func (s *server) transferLeadershipTo(ctx context.Context, c *request, next member) error {
 	n := s.node
 	status, err := n.peers.status(ctx, next.Id, 0)
-	if err != nil || !n.isCaughtUp(status) {
+	if err != nil || !status.isCaughtUp() {
 		detail := fmt.Sprintf("node %s is unreachable or has not caught up; try again", next.Id)
 		return &problem{kind: errUnavailable, cause: err, detail: detail}
 	}

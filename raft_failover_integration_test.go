@@ -141,6 +141,36 @@ var (
 	dryRunLine         = lazyRegexp(`^\S+ \S*dry-run`)
 )
 
+// TestHandoverBesideHungVoter checks that a busy leader finds a successor, although it applies hundreds of
+// entries while it waits for the status of a hung voter. A failover could not replace it: that needs a
+// quorum of the other nodes.
+func TestHandoverBesideHungVoter(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	_, before, err := leader.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	followers[0].pause()
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for i := 0; ; i++ {
+			if resp, err := do("PUT", leader.url+keyPath("app", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i)); err != nil || resp.status >= 300 {
+				return
+			}
+		}
+	})
+	leader.stop()
+	writer.Wait()
+	if _, after, err := followers[1].status(); err != nil || after.Term == before.Term {
+		t.Errorf("%s is still in term %d (%v), want a handover", followers[1].id, after.Term, err)
+	}
+	followers[0].resume()
+	leader.start()
+	c.waitReady()
+}
+
 // TestHealthyLeaderStays counts the elections under load while the leader is disturbed in ways that Raft's
 // own timers tolerate. There must be none.
 func TestHealthyLeaderStays(t *testing.T) {

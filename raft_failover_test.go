@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -221,8 +223,8 @@ func TestTwoLeadersGiveOneTurn(t *testing.T) {
 	c.leader()
 }
 
-// TestHandoverUnderLoad checks that neither a transfer of leadership nor stopping the leader refuses a
-// write, or leaves its outcome unknown.
+// TestHandoverUnderLoad checks that transferring leadership, stopping the leader and removing it refuse no
+// write, and leave no outcome unknown.
 func TestHandoverUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
@@ -237,10 +239,61 @@ func TestHandoverUnderLoad(t *testing.T) {
 	leader.stop()
 	load.awaitWrites(20)
 	leader.start()
+	c.waitReady()
+
+	removed, followers := c.roles()
+	load.setTargets(followers)
+	load.awaitWrites(50)
+	if resp := followers[0].request(t, "DELETE", "/api/v1/cluster/nodes/"+removed.id, ""); resp.status != http.StatusNoContent {
+		t.Fatalf("removing the leader: %v", resp)
+	}
+	load.awaitWrites(20)
+	removed.stop()
+	c.nodes = followers
 	load.check()
 	if len(load.rejected) > 0 || len(load.unknown) > 0 {
 		t.Errorf("got %d refused writes, and these of unknown outcome: %v", len(load.rejected), load.unknown)
 	}
+}
+
+// TestWriteGate checks that a drain waits only for earlier writes, and that a closed gate holds new ones
+// even after a slow write has outlasted the drain.
+func TestWriteGate(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, start := newWriteGate(), time.Now()
+		write := func(takes time.Duration) error {
+			leave, err := g.enter(t.Context(), time.Now().Add(time.Minute))
+			if err == nil {
+				time.AfterFunc(takes, leave)
+			}
+			return err
+		}
+		wantAt := func(what string, want time.Duration) {
+			t.Helper()
+			if got := time.Since(start); got != want {
+				t.Errorf("%s after %v, want %v", what, got, want)
+			}
+		}
+		write(2 * time.Second)
+		time.AfterFunc(time.Second, func() { write(time.Hour) })
+		g.drain(t.Context())
+		wantAt("the first drain ended", 2*time.Second)
+
+		reopen := g.close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		g.drain(ctx)
+		wantAt("the second drain ended", 3*time.Second)
+		if err := write(0); !errors.Is(err, errUnavailable) {
+			t.Errorf("a write that is held beyond its deadline: got %v, want errUnavailable", err)
+		}
+		time.AfterFunc(time.Second, reopen)
+		if err := write(0); err != nil {
+			t.Errorf("a held write: %v", err)
+		}
+		wantAt("the held write entered", time.Minute+4*time.Second)
+	})
 }
 
 // TestWriteCrossesHandover delays a forwarded write until its leader has handed over, and has long been

@@ -1,6 +1,5 @@
 // This file holds the orderly transfer of leadership. The leader finishes the writes in progress, and
-// holds new ones until it has a successor to pass them to. So a handover refuses no write, and leaves
-// none with an unknown outcome.
+// holds new ones until it has a successor to pass them to. So a handover leaves no outcome unknown.
 
 package main
 
@@ -9,9 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/sync/semaphore"
 )
 
 // stepDown transfers leadership to another voter. It does nothing if this node is not the leader.
@@ -43,10 +44,12 @@ func (n *raftNode) stepDown() error {
 	return err
 }
 
-// stepDownBetweenChanges is stepDown, once a change of membership in progress has ended.
-func (n *raftNode) stepDownBetweenChanges() {
+// stepDownWhenDone is stepDown, once the writes and any change of membership in progress have ended. New
+// writes continue meanwhile.
+func (n *raftNode) stepDownWhenDone() {
 	ctx, cancel := context.WithDeadline(n.ctx, n.internalDeadline())
 	defer cancel()
+	n.writeGate.drain(ctx)
 	if pollUntil(ctx, n.members.changeMu.TryLock) {
 		defer n.members.changeMu.Unlock()
 	}
@@ -89,7 +92,7 @@ func (n *raftNode) othersAreQuorum() bool {
 	voters := n.members.voters()
 	willing := 0
 	for id, status := range n.peers.statuses(n.ctx, voters) {
-		if id != n.id && n.isCaughtUp(status) {
+		if id != n.id && status.isCaughtUp() {
 			willing++
 		}
 	}
@@ -103,7 +106,7 @@ func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (
 	for _, m := range n.members.voters() {
 		status := statuses[m.Id]
 		mayTakeOver := m.Id != n.id && !m.replica
-		if !mayTakeOver || !n.isCaughtUp(status) {
+		if !mayTakeOver || !status.isCaughtUp() {
 			continue
 		}
 		preferred := !status.Full && m.Id != avoid
@@ -114,13 +117,13 @@ func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (
 	return best, ok
 }
 
-// isCaughtUp reports whether a node is close enough to the leader to vote or take over. Raft 1.7
+// isCaughtUp reports whether a node was close enough to the leader to vote or take over. Raft 1.7
 // rejects writes for as long as it is transferring leadership to a node that is far behind.
-func (n *raftNode) isCaughtUp(status nodeStatus) bool {
+func (status nodeStatus) isCaughtUp() bool {
 	const maxLag = 256 // log entries
 	hasStartedRaft := status.Term > 0
 	mayVote := hasStartedRaft && !status.Behind && !status.LogLost
-	return mayVote && status.Applied+maxLag >= n.store.applied().index
+	return mayVote && status.Applied+maxLag >= status.appliedHere
 }
 
 // transferLeadership makes a member the leader, and waits until this node knows the election's winner.
@@ -140,7 +143,13 @@ func (n *raftNode) transferLeadership(to member) error {
 		return fmt.Errorf("node %s is unreachable or is not applying entries", to.Id)
 	}
 
-	defer n.holdWrites()()
+	reopen := n.writeGate.close()
+	defer reopen()
+	// One slow write, such as a large import, must not stall all others. It fails as not applied instead.
+	draining, cancel := context.WithTimeout(n.ctx, min(n.electionTimeout(), n.cfg.requestTimeout()/2))
+	defer cancel()
+	n.writeGate.drain(draining)
+
 	f := n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress())
 	if err := awaitFuture(f, n.internalDeadline()); err != nil {
 		return err
@@ -152,29 +161,60 @@ func (n *raftNode) transferLeadership(to member) error {
 	return nil
 }
 
-// writeGateSize is the weight of raftNode.writeGate. A write takes 1, and a handover all of it.
+// A writeGate lets a handover wait for the writes in progress, and hold new ones back.
+type writeGate struct {
+	closing sync.Mutex // held while the gate is closed
+
+	mu       sync.Mutex          // guards the fields below
+	admitted *semaphore.Weighted // each write since the last drain holds 1, until it leaves
+	reopened chan struct{}       // nil unless the gate is closed
+}
+
 const writeGateSize = math.MaxInt32
 
-// admitWrite waits for a handover in progress, and keeps the next one waiting until done is called. The
-// caller must then check that this node is still the leader.
-func (n *raftNode) admitWrite(ctx context.Context, deadline time.Time) (done func(), err error) {
-	if !n.writeGate.TryAcquire(1) {
-		ctx, cancel := context.WithDeadline(ctx, deadline)
-		defer cancel()
-		if n.writeGate.Acquire(ctx, 1) != nil {
+func newWriteGate() *writeGate { return &writeGate{admitted: semaphore.NewWeighted(writeGateSize)} }
+
+// enter waits until the gate is open. The caller must then check that this node is still the leader, and
+// call leave once its write has ended.
+func (g *writeGate) enter(ctx context.Context, deadline time.Time) (leave func(), err error) {
+	for {
+		g.mu.Lock()
+		admitted, reopened := g.admitted, g.reopened
+		isAdmitted := reopened == nil && admitted.TryAcquire(1)
+		g.mu.Unlock()
+		if isAdmitted {
+			return func() { admitted.Release(1) }, nil
+		}
+		select {
+		case <-reopened:
+		case <-time.After(time.Until(deadline)):
+			return nil, errRequestExpired
+		case <-ctx.Done():
 			return nil, errRequestExpired
 		}
 	}
-	return func() { n.writeGate.Release(1) }, nil
 }
 
-// holdWrites waits for the admitted writes, and admits no others until release is called. It gives up
-// after RequestTimeout, when those writes have expired.
-func (n *raftNode) holdWrites() (release func()) {
-	ctx, cancel := context.WithDeadline(n.ctx, n.internalDeadline())
-	defer cancel()
-	if n.writeGate.Acquire(ctx, writeGateSize) != nil {
-		return func() {}
+// drain waits until the writes that have entered so far have left, or ctx is done.
+func (g *writeGate) drain(ctx context.Context) {
+	g.mu.Lock()
+	admitted := g.admitted
+	g.admitted = semaphore.NewWeighted(writeGateSize)
+	g.mu.Unlock()
+	admitted.Acquire(ctx, writeGateSize)
+}
+
+// close holds new writes back until reopen is called.
+func (g *writeGate) close() (reopen func()) {
+	g.closing.Lock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.reopened = make(chan struct{})
+	return func() {
+		defer g.closing.Unlock()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		close(g.reopened)
+		g.reopened = nil
 	}
-	return func() { n.writeGate.Release(writeGateSize) }
 }

@@ -43,7 +43,7 @@
 //     503 and 666 are fixed.
 //   - raftNode.transferLeadership: after a failed transfer, the leader rejects all writes. Needed
 //     until issue 696 is fixed.
-//   - raftNode.isCaughtUp: writes are blocked while the successor catches up. Needed until Raft
+//   - nodeStatus.isCaughtUp: writes are blocked while the successor catches up. Needed until Raft
 //     transfers leadership only to the most up-to-date node.
 //   - awaitFuture: a future may never complete. Needed until issue 498 is fixed.
 //   - guardedTransport.AppendEntries (retry): a restarted node waits up to ten seconds for entries.
