@@ -141,34 +141,31 @@ var (
 	dryRunLine         = lazyRegexp(`^\S+ \S*dry-run`)
 )
 
-// TestHandoverBesideHungVoter checks that a busy leader finds a successor, although it applies hundreds of
-// entries while it waits for the status of a hung voter. A failover could not replace it: that needs a
-// quorum of the other nodes.
-func TestHandoverBesideHungVoter(t *testing.T) {
+// TestRemovalEndsForwardedWrite checks that a node reports a write as committed if it is removed before it
+// has applied that write. This happens to a removed leader, which has just passed writes on.
+func TestRemovalEndsForwardedWrite(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, stableLeader)
+	c, proxies := newLinkedCluster(t, nil, plaintext, stableLeader)
+	c.start()
 	leader, followers := c.roles()
-	_, before, err := leader.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	followers[0].pause()
-	var writer sync.WaitGroup
-	writer.Go(func() {
-		for i := 0; ; i++ {
-			if resp, err := do("PUT", leader.url+keyPath("app", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i)); err != nil || resp.status >= 300 {
-				return
-			}
+	removed := followers[0]
+	removed.put(t, "app", "k", "before")
+	proxies.blockRequests(removed, carriesEntries)
+	write := newRawConn(t, removed)
+	write.send("PUT", keyPath("app", "k"), `{"value":"after"}`)
+	var committed entryDoc
+	eventually(t, waitTimeout, func() error {
+		if committed = leader.get(t, "app", "k"); committed.Value != "after" {
+			return errors.New("the write is not committed yet")
 		}
+		return nil
 	})
-	leader.stop()
-	writer.Wait()
-	if _, after, err := followers[1].status(); err != nil || after.Term == before.Term {
-		t.Errorf("%s is still in term %d (%v), want a handover", followers[1].id, after.Term, err)
+	newShell(t, adminKey, leader).mustRun("node", "rm", removed.id)
+	resp, err := write.response()
+	if err != nil || resp.status != http.StatusOK || resp.header.Get("Confman-Revision") != fmt.Sprint(committed.Revision) {
+		t.Errorf("got %v, %v; want 200 at revision %d", resp, err, committed.Revision)
 	}
-	followers[0].resume()
-	leader.start()
-	c.waitReady()
+	removed.stop()
 }
 
 // TestHealthyLeaderStays counts the elections under load while the leader is disturbed in ways that Raft's

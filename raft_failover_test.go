@@ -9,7 +9,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strconv"
 	"strings"
@@ -253,6 +255,32 @@ func TestHandoverUnderLoad(t *testing.T) {
 	load.check()
 	if len(load.rejected) > 0 || len(load.unknown) > 0 {
 		t.Errorf("got %d refused writes, and these of unknown outcome: %v", len(load.rejected), load.unknown)
+	}
+}
+
+// TestCaughtUpWhenAsked checks that a voter still counts as caught up after the writes that the leader
+// applies while it waits for the status of a hung one.
+func TestCaughtUpWhenAsked(t *testing.T) {
+	t.Parallel()
+	w := newTestStore(t, t.TempDir())
+	n := newReadOnlyServer(w).node
+	peer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"term":1,"applied":1}`)
+	}))
+	defer peer.Close()
+	n.network.rpcTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", peer.Listener.Addr().String())
+	}})
+	early, err := n.peers.awaitStatus(t.Context(), "node2", 0)
+	for range 300 {
+		w.apply(&command{Op: opBegin})
+	}
+	late, lateErr := n.peers.awaitStatus(t.Context(), "node2", 0)
+	if err := errors.Join(err, lateErr); err != nil {
+		t.Fatal(err)
+	}
+	if !early.isCaughtUp() || late.isCaughtUp() {
+		t.Errorf("caught up before and after 300 entries: got %t and %t, want true and false", early.isCaughtUp(), late.isCaughtUp())
 	}
 }
 
