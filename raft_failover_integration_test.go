@@ -258,7 +258,7 @@ type ordeal struct {
 var ordeals = []ordeal{
 	{name: "busy-loops=16", electionTimeout: 150, busyLoops: 16},
 	{name: "sync=25ms", electionTimeout: 150, sync: 25 * time.Millisecond},
-	{name: "sync=60ms", electionTimeout: 500, sync: 60 * time.Millisecond},
+	{name: "sync=100ms", electionTimeout: 500, sync: 100 * time.Millisecond},
 	{name: "cpu=50m", electionTimeout: 150, milliCores: 50},
 	{name: "cpu=20m", electionTimeout: 500, milliCores: 20},
 	{name: "round-trip=100ms", electionTimeout: 150, roundTrip: 100 * time.Millisecond},
