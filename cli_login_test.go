@@ -159,13 +159,20 @@ func TestLoginLink(t *testing.T) {
 	// Any command discovers nodes that were added after the login, and later fails over to them.
 	file := filepath.Join(configDirIn(ana.dir), "confman", "servers.json")
 	writeFile(t, file, regexp.MustCompile(`(?s)"(nodes|asked)": (\[.*?\]|".*?"),`).ReplaceAllString(text(t, file), ""))
-	eventually(t, waitTimeout, func() error {
-		ana.mustRun("ls")
-		if got := text(t, file); !strings.Contains(got, otherURL) {
-			return fmt.Errorf("got logins %s, want them to include %s", got, otherURL)
-		}
-		return nil
-	})
+	wantDiscovery := func(command string) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			ana.run("", command)
+			if got := text(t, file); !strings.Contains(got, otherURL) {
+				return fmt.Errorf("%s: got logins %s, want them to include %s", command, got, otherURL)
+			}
+			return nil
+		})
+	}
+	wantDiscovery("ls")
+	// "status" does so on the same day.
+	writeFile(t, file, regexp.MustCompile(`(?s)"nodes": \[.*?\],`).ReplaceAllString(text(t, file), ""))
+	wantDiscovery("status")
 	// So does a host that has run with the link once, and a new one with what "key add" prints for it.
 	out = operator.wantInTerminal(0, "for a host", nil, "key", "add", "shop", "-role", "app", "-namespaces", "login-link")
 	hosts := []*shell{newHomeShell(t), newHomeShell(t)}

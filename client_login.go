@@ -498,11 +498,26 @@ func (c *apiClient) refreshNodes(ctx context.Context) {
 	if isCurrent || !allHTTPS(login.URLs) {
 		return
 	}
-	nodes, err := c.discoverNodes(ctx, login.URLs)
-	if err != nil {
+	if nodes, err := c.discoverNodes(ctx, login.URLs); err == nil {
+		c.saveNodes(nodes)
+	}
+}
+
+// learnNodes adds the new nodes of a cluster to the login, without waiting for refreshNodes. A login
+// can be older than a node by only seconds, as while a cluster grows or is restored.
+func (c *apiClient) learnNodes(cluster clusterStatus) {
+	if !c.fromLogin || !allHTTPS(c.lastLogin.URLs) {
 		return
 	}
-	nodes, fetched := c.replaceNodes(login.URLs, nodes, login.NodesFetched)
+	if nodes := c.otherNodes(cluster, c.lastLogin.URLs); !containsAll(c.lastLogin.Nodes, nodes) {
+		c.saveNodes(nodes)
+	}
+}
+
+// saveNodes stores the result of a discovery in the last login.
+func (c *apiClient) saveNodes(discovered []string) {
+	login := c.lastLogin
+	nodes, fetched := c.replaceNodes(login.URLs, discovered, login.NodesFetched)
 	updateLogins(func(logins []savedLogin) []savedLogin {
 		if i := slices.IndexFunc(logins, login.sameServer); i >= 0 {
 			logins[i].Nodes, logins[i].NodesFetched = nodes, fetched
@@ -561,12 +576,17 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	ctx, cancel := withSilenceTimeout(ctx, probeTimeout)
 	defer cancel()
 	cluster, err := c.getCluster(ctx)
+	return c.otherNodes(cluster, known), err
+}
+
+// otherNodes is discoverNodes for a status that the client has just fetched over TLS.
+func (c *apiClient) otherNodes(cluster clusterStatus, known []string) (urls []string) {
 	source := known[0] // if a discovered node has responded, as for a login of an older version
 	if slices.Contains(known, c.urls[0]) {
 		source = c.urls[0]
 	}
 	if cluster.PlainHTTP || cluster.isTunnel(source) {
-		return nil, err
+		return nil
 	}
 	for _, n := range cluster.Nodes {
 		nodeURL := "https://" + hostPort(n.Address, n.APIPort)
@@ -577,7 +597,7 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 			urls = append(urls, nodeURL)
 		}
 	}
-	return urls, err
+	return urls
 }
 
 // isTunnel reports whether an address is on this machine, although no node is listed there.
