@@ -205,6 +205,7 @@ func (b *batch) applyRevert(c *command) *result {
 		Actor:         c.Actor,
 		CorrelationID: c.CorrelationID,
 		Time:          c.Time,
+		Seed:          c.Seed,
 		// Never reword this comment. Every replica writes it into a hashed event, so replicas of
 		// different versions would diverge.
 		Comment: fmt.Sprintf("takes back revision %d by %s", r.revision, r.Actor),

@@ -192,7 +192,7 @@ func scriptStored(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: stored NAMESPACE KEY[=VALUE]...")
 	}
-	cmd := &command{Op: opPatch, NS: args[0], Actor: "ops@test", CorrelationID: "stored", Time: time.Now().UnixNano()}
+	cmd := &command{Op: opPatch, NS: args[0], Actor: "ops@test", CorrelationID: "stored", Seed: "stored", Time: time.Now().UnixNano()}
 	for _, arg := range args[1:] {
 		ch := change{Key: arg}
 		if key, value, ok := strings.Cut(arg, "="); ok {

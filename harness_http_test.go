@@ -209,10 +209,10 @@ func (n *node) delete(tb testing.TB, ns, key string) {
 
 // An eventDoc is an audit event. raw is the JSON that it was decoded from.
 type eventDoc struct {
-	ID, Timestamp, Action, Actor, Namespace, Key, Type, Comment, CorrelationID, Source, Hash string
-	Revision, Version                                                                        uint64
-	OldValue, NewValue                                                                       *string
-	Redacted                                                                                 *struct{ OldValue, NewValue bool }
+	ID, Timestamp, Action, Actor, Namespace, Key, Type, Comment, CorrelationID, Source, Salt, Hash string
+	Revision, Version                                                                              uint64
+	OldValue, NewValue                                                                             *string
+	Redacted                                                                                       *struct{ OldValue, NewValue bool }
 
 	raw string
 }

@@ -103,7 +103,7 @@ confman() {
 	"-keygen age") command confman "$@" | tee "$team/message" ;;
 	"key add ana "* | "key add bo-dev "*) script -qefc "confman ${*@Q}" /dev/null | tr -d '\r' | tee "$team/message" ;;
 	*PUBLIC-KEY*) command confman "${@/PUBLIC-KEY/$(cat "$team/message")}" ;;
-	*LINK) command confman login "$(grep -o 'http://.*#key=.*' "$team/message")" ;;
+	*LINK) command confman login "$(grep -o 'http://.*#key= .*' "$team/message")" ;;
 	*) command confman "$@" ;;
 	esac
 }
@@ -346,6 +346,17 @@ func (n *node) awaitRewrite(rng *rand.Rand) {
 		await(false)
 	}
 	time.Sleep(time.Duration(rng.IntN(3)) * time.Millisecond)
+}
+
+// startUpgraded is start for a test that calls checkStepBack. With CONFMAN_LONG, the latest release
+// first creates the cluster, because a new one cannot step back.
+func (c *cluster) startUpgraded(t *testing.T) {
+	if os.Getenv("CONFMAN_LONG") != "" {
+		c.startWith(releaseBinary(t, latestRelease))
+		c.leader().put(t, "app", "release", "first")
+		c.stop()
+	}
+	c.startWith("")
 }
 
 // checkStepBack checks, with CONFMAN_LONG, that the latest release rebuilds the same state from the

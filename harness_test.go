@@ -913,8 +913,13 @@ func checkHashChain(events []eventDoc, status readyDoc) error {
 		last = eventDoc{Revision: trim.Through, Hash: trim.Hash}
 		break
 	}
-	index := 0
+	index, isSalted := 0, false
 	for _, e := range events {
+		isSalted = isSalted || e.Salt != ""
+		hasValue := e.Redacted == nil && (e.OldValue != nil || e.NewValue != nil)
+		if isSalted && hasValue && e.Salt == "" && e.Action != "store.restore" {
+			return fmt.Errorf("event %s has no salt, although an earlier one has: %s", e.ID, e.raw)
+		}
 		index++
 		if e.Revision != last.Revision {
 			index = 0

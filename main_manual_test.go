@@ -1040,8 +1040,8 @@ func TestFirstStartWithConfigFile(t *testing.T) {
 	}
 }
 
-// TestManualVerifier checks that the manual's script accepts a redacted audit log, also after it was
-// trimmed, and detects every other modification.
+// TestManualVerifier checks that the manual's script accepts a redacted audit log, also with salts
+// and after it was trimmed, and detects every other modification.
 func TestManualVerifier(t *testing.T) {
 	t.Parallel()
 	_, script, _ := strings.Cut(text(t, "docs/reference/architecture.md"), "cat >verify.py <<'END'\n")
@@ -1057,6 +1057,9 @@ func TestManualVerifier(t *testing.T) {
 		return string(out), err
 	}
 
+	if out, err := verify(&tamperedLog{testStore: newMixedLog(t)}); err != nil {
+		t.Errorf("with unsalted, salted and redacted events: got %v: %s", err, out)
+	}
 	l := newTamperedLog(t)
 	for _, through := range []uint64{0, 3, 5} { // trimming through 0 does nothing
 		l.apply(l.trimCommand(through))

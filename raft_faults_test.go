@@ -161,7 +161,7 @@ func TestPausedLeader(t *testing.T) {
 	rng := seededRand(t)
 	c := newCluster(t, 3, fastElections)
 	c.useSmallLog()
-	c.start()
+	c.startUpgraded(t)
 	load := startWorkload(c, 48)
 	for round := range 100 {
 		if round%10 == 0 {
@@ -574,6 +574,7 @@ func TestFaultsDuringUpgrade(t *testing.T) {
 				return nil
 			})
 			playFaults(t, c, proxies)
+			c.checkStepBack(t)
 		})
 	}
 }
@@ -696,7 +697,6 @@ func playFaults(t *testing.T, c *cluster, proxies links) {
 	}
 	work()
 	load.check()
-	c.checkStepBack(t)
 }
 
 // block blocks or unblocks one direction.

@@ -114,11 +114,11 @@ func listsPeers(e *raft.Log) bool {
 	return e.Type == raft.LogConfiguration && len(raft.DecodeConfiguration(e.Data).Servers) != 1
 }
 
-// mayChangeState reports whether e holds a command that a server does not append merely by running.
+// mayChangeState reports whether e holds a command that can store something.
 func mayChangeState(e *raft.Log) bool {
 	if e.Type != raft.LogCommand {
 		return false
 	}
 	cmds, err := decodeCommands(e.Data)
-	return err != nil || slices.ContainsFunc(cmds, func(c *command) bool { return c.Op != opBegin })
+	return err != nil || slices.ContainsFunc(cmds, func(c *command) bool { return c.Op != opBegin && c.Op != opSalt })
 }

@@ -8,8 +8,8 @@ from harness import JSON, request
 
 WEB_ENV = """\
 GREETING=hello
-DB_HOST=10.0.0.7
-DB_POOL=20
+CACHE_HOST=10.0.0.7
+CACHE_POOL=20
 http_proxy=http://10.0.0.9:3128
 EMPTY=
 QUOTED='two words'
