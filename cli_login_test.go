@@ -106,9 +106,12 @@ func TestLoginLink(t *testing.T) {
 	operator := newShell(t, adminKey, n)
 	operator.env = append(operator.env, "CONFMAN_CA="+certFile)
 	out := operator.wantInTerminal(0, "this machine only", nil, "key", "add", "ana", "-role", "admin")
-	link := regexp.MustCompile(`https://\S+`).FindString(out)
-	if want := regexp.MustCompile(`^` + n.url + `/#key=cm_[\w-]{43}/ca=` + fingerprint(ca.cert) + `$`); !want.MatchString(link) {
+	link := printedLinkPattern.FindString(out)
+	if want := regexp.MustCompile(`^` + n.url + `/#key= cm_[\w-]{43}/ca=` + fingerprint(ca.cert) + `$`); !want.MatchString(link) {
 		t.Fatalf("got link %q, want %v", link, want)
+	}
+	if hostVariablesPattern.MatchString(out) {
+		t.Errorf("got %q, want no variables for an unrestricted admin", out)
 	}
 	_, out, stderr := operator.run("", "key", "add", "script")
 	if !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || strings.Contains(stderr, "cm_") {
@@ -133,6 +136,17 @@ func TestLoginLink(t *testing.T) {
 		{strings.Replace(link, "https:", "http:", 1), "requires HTTPS", 1},
 	} {
 		ana.mustFail(tt.code, tt.want, "login", tt.link)
+		ana.mustFail(tt.code, tt.want, "login", joinLinks(tt.link))
+	}
+	// No error quotes the half of an unquoted link that has the API key.
+	address, rest, _ := strings.Cut(link, " ")
+	for _, args := range [][]string{
+		{"login", rest}, {"login", otherURL, rest}, {"login", address, rest, rest}, {"login", address + ",", rest},
+		{"logout", address, rest}, {"get", address, rest}, {"status", address, rest}, {address, rest},
+	} {
+		if code, out, stderr := ana.run("", args...); code == 0 || strings.Contains(out+stderr, key) {
+			t.Errorf("%q: got exit code %d, %q, %q; want a failure without the API key", args, code, out, stderr)
+		}
 	}
 	ana.mustFail(1, "not signed in", "logout")
 	if code, _, stderr := ana.run(link, "login", otherURL); code != 1 || !strings.Contains(stderr, n.url+", not "+otherURL) {
@@ -140,10 +154,19 @@ func TestLoginLink(t *testing.T) {
 	}
 	for _, pasted := range []string{
 		"<" + link + ">", link + ".", "(" + link + "),", link[:70] + "\r\n> " + link[70:], "\u200b" + link + "\u00a0",
+		address + rest, address + "%20" + rest, address + "\u00a0" + rest, "<" + address + ">\n" + rest,
 	} {
 		ana.wantPrefix("you are ana (role admin) at "+n.api, "login", pasted)
 	}
 	ana.mustRun("login", link[:len(link)-20], link[len(link)-20:])
+	ana.mustRun("login", address, rest)
+	ana.mustRun("logout")
+	ana.wantInTerminal(0, "you are ana", replyTo("API key: ", rest+"\n"), "login", address)
+	ana.mustRun("logout")
+	pinned := address + strings.TrimPrefix(rest, key)
+	if out := ana.wantInTerminal(0, "you are ana", replyTo("API key: ", key+"\n"), "login", pinned); strings.Contains(out, "untrusted") {
+		t.Errorf("got %q, want no warning about a CA that is pinned", out)
+	}
 	ana.mustRun("logout")
 	ana.wantInTerminal(0, "you are ana", replyTo("API key: ", link+"\n"), "login", n.url)
 
@@ -177,7 +200,13 @@ func TestLoginLink(t *testing.T) {
 	out = operator.wantInTerminal(0, "for a host", nil, "key", "add", "shop", "-role", "app", "-namespaces", "login-link")
 	hosts := []*shell{newHomeShell(t), newHomeShell(t)}
 	hosts[0].env = append(hosts[0].env, "CONFMAN_URL="+link)
-	hosts[1].env = append(hosts[1].env, regexp.MustCompile(`CONFMAN_URL=\S+`).FindString(out))
+	variables := hostVariablesPattern.FindStringSubmatch(out)
+	if variables == nil || strings.Contains(variables[1], "cm_") {
+		t.Fatalf("got %q, want a CONFMAN_URL without the API key, and CONFMAN_KEY", out)
+	}
+	hosts[1].env = append(hosts[1].env, variables[1:]...)
+	operator.wantInTerminal(0, variables[1], nil, "key", "add", "ci", "-role", "admin", "-namespaces", "login-link")
+	operator.wantInTerminal(0, variables[1], nil, "key", "rotate", "ci")
 	hosts[0].mustRun("run", "-once", "login-link", "--", "true")
 	ana.mustRun("set", "login-link", "NEW=1")
 
@@ -206,6 +235,8 @@ func TestLoginLink(t *testing.T) {
 	app.env = append(app.env, "CONFMAN_URL="+link+","+otherURL)
 	app.wantPrefix("1\n", "run", "-once", "login-link", "--", "sh", "-c", "echo $A")
 	app.env = append(app.env, "CONFMAN_URL="+otherURL+"/#key="+key+"/ca="+wrongCA)
+	app.mustFail(1, "the API key was not sent", "get", "login-link")
+	app.env = append(app.env, "CONFMAN_URL="+pinnedAddress(otherURL, wrongCA), "CONFMAN_KEY="+key)
 	app.mustFail(1, "the API key was not sent", "get", "login-link")
 	ana.wantPrefix("1 changed", "set", "login-link", "A=2")
 }
@@ -248,6 +279,10 @@ func TestParseServerSpec(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ text, urls, key string }{
 		{"http://127.0.0.1:5000/#key=cm_x", "http://127.0.0.1:5000", "cm_x"},
+		{"http://127.0.0.1:5000/#key= cm_x", "http://127.0.0.1:5000", "cm_x"},
+		{"https://a/#key= secret,https://b", "https://a https://b", "secret"},
+		{"https://a https://b/#key=\r\n secret https://c", "https://a https://b https://c", "secret"},
+		{"https://a/#key=/ca=" + strings.Repeat("5f", 32) + ",https://b", "https://a https://b", ""},
 		{"http://a:5000 http://b:5000", "http://a:5000 http://b:5000", ""},
 		{"a:5000, b:5000/", "http://a:5000 http://b:5000", ""},
 		{"127.0.0.1", "http://127.0.0.1:5000", ""},

@@ -285,7 +285,7 @@ var errTruncatedLink = usageErrorf("the link is truncated; copy all of it")
 // sign-in link.
 func parseServerSpec(text string) (spec serverSpec, err error) {
 	const example = "use the form http://10.0.1.11:5000"
-	addresses := strings.FieldsFunc(cleanPastedLink(text), func(r rune) bool { return strings.ContainsRune(", \n\r", r) })
+	addresses := strings.FieldsFunc(cleanPastedLink(joinLinks(text)), func(r rune) bool { return strings.ContainsRune(", \n\r", r) })
 	if len(addresses) == 0 {
 		return spec, usageErrorf("missing server address; " + example)
 	}

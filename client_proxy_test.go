@@ -84,7 +84,7 @@ func newShellWith(t *testing.T, env ...string) *shell {
 func (s *shell) addKeyWithLink(args ...string) (link, out string) {
 	s.tb.Helper()
 	out = s.wantInTerminal(0, "#key=", nil, append([]string{"key", "add"}, args...)...)
-	return regexp.MustCompile(`https://\S+#key=[\w/=-]+`).FindString(out), out
+	return printedLinkPattern.FindString(out), out
 }
 
 // TestProxyOffersHTTP2 checks a proxy whose certificate the system trusts, so that the client needs

@@ -60,7 +60,9 @@ type hostNetwork struct {
 	dir    string
 	router *exec.Cmd // holds the namespaces
 	hosts  []*host
-	link   string // the latest sign-in link that any terminal has shown
+
+	link          string // the latest sign-in link that any terminal has shown
+	hostVariables string // likewise, the two lines for a host
 }
 
 func newHostNetwork(t *testing.T) *hostNetwork {
@@ -362,16 +364,19 @@ func (term *hostTerminal) await(script string) (output, status string) {
 
 var (
 	slowServerLine         = regexp.MustCompile("confman: (?:" + slowServerPattern + ")\n")
-	printedLinkPattern     = regexp.MustCompile(`https?://[^\s,]*#key=[^\s,]*`)
 	linkPlaceholderPattern = regexp.MustCompile(`\b(?:[A-Z]+-)?LINK\b`)
 )
 
+const hostPlaceholder = "CONFMAN_URL=...\nCONFMAN_KEY=..."
+
 // try runs a script, and returns what the terminal shows. The network's latest sign-in link takes the
-// place of a placeholder such as LINK or ADMIN-LINK.
+// place of a placeholder such as LINK or ADMIN-LINK, and its latest two lines for a host that of
+// hostPlaceholder.
 func (term *hostTerminal) try(script string) (string, error) {
 	n := term.host.network
 	n.t.Helper()
 	script = linkPlaceholderPattern.ReplaceAllLiteralString(script, n.link)
+	script = strings.ReplaceAll(script, hostPlaceholder, n.hostVariables)
 	line := n.writeScript(script)
 	if term.redirects {
 		line += " " + line + ".out"
@@ -383,6 +388,9 @@ func (term *hostTerminal) try(script string) (string, error) {
 	out = slowServerLine.ReplaceAllString(out, "")
 	if links := printedLinkPattern.FindAllString(out, -1); links != nil {
 		n.link = links[len(links)-1]
+	}
+	if lines := hostVariablesPattern.FindAllString(out, -1); lines != nil {
+		n.hostVariables = lines[len(lines)-1]
 	}
 	if status != "0" {
 		return out, fmt.Errorf("%s: exit status %s from\n%s\nwhich printed\n%s", term.host.name, status, script, out)

@@ -326,6 +326,12 @@ func (s *shell) wantInTerminal(wantCode int, phrase string, reply func(string) s
 	return out
 }
 
+// These match what "key add" prints on a terminal: a sign-in link, and the two lines for a host.
+var (
+	printedLinkPattern   = regexp.MustCompile(`https?://[^\s,]*#key= ?cm_[\w/=-]+`)
+	hostVariablesPattern = regexp.MustCompile(`(?m)^(CONFMAN_URL=\S+)\r?\n(CONFMAN_KEY=\S+)`)
+)
+
 // helpText returns the output of confman -help.
 func helpText(t *testing.T) string {
 	t.Helper()

@@ -4,7 +4,11 @@
 
 package main
 
-import "testing"
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+)
 
 // waitSignInForm waits until the tab asks for an API key, and holds none.
 func (t *tab) waitSignInForm() {
@@ -105,4 +109,77 @@ func TestConsoleSearchText(t *testing.T) {
 		p.waitText(text, "#main mark")
 	}
 	p.waitFor(`!JSON.stringify([navigation.entries().map(e => e.url), history.state, {...sessionStorage}, {...localStorage}]).includes('swordfish')`)
+}
+
+// TestClickedLinkLeavesNoKey opens every URL that is printed with a new API key, as far as a terminal or a
+// chat client would, and then searches the browser's history. The headless shell keeps none.
+func TestClickedLinkLeavesNoKey(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	api := strings.Replace(n.api, "127.0.0.1", "confman.test", 1)
+	remote := &node{id: n.id, url: "http://" + api, api: api}
+	profile := t.TempDir()
+	b := launchBrowser(t, profile, "chromium", "--headless", "--no-proxy-server",
+		"--host-resolver-rules=MAP confman.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.*") // contact only the node
+
+	s := newShell(t, adminKey, n)
+	printed := s.wantInTerminal(0, "#key=", nil, "key", "add", "ana", "-role", "admin")
+	printed += s.wantInTerminal(0, "#key=", nil, "key", "add", "shop", "-role", "app", "-namespaces", "shop")
+	printed += s.wantInTerminal(0, "#key=", nil, "key", "rotate", "shop")
+	printed += newHomeShell(t).wantInTerminal(0, "#key=", nil, "init", "10.0.1.10")
+	cfg := defaultConfig()
+	cfg.Cluster.Listen = "0.0.0.0"
+	cfg.Auth.ApiKeys = []keyConfig{{Key: generateAPIKey()}}
+	var welcome strings.Builder
+	printWelcome(cfg, &welcome, true)
+	printed += welcome.String()
+
+	// The form works after a click, and the web UI prints such a link too.
+	link := printedLinkPattern.FindString(printed)
+	p := b.open(remote, "#key=", 1280, 800)
+	p.waitText("whole sign-in link", "#signin-error")
+	p.paste(link)
+	p.press("Enter")
+	p.waitText("ana admin", "#who")
+	p.waitFor(`!document.querySelector('#outcomes').textContent`)
+	p.visit("#/-/access")
+	p.click("New API key")
+	p.fill("API key name", "bo")
+	p.fill("Allowed namespaces", "*")
+	p.click("Review")
+	p.click("Create")
+	p.waitText("#key=", "#dialog")
+	printed += "\n" + p.evalString(`document.querySelector('#dialog').innerText`)
+
+	keys := found(printed, `(cm_[\w-]{43})`)
+	if len(keys) != 6 {
+		t.Fatalf("got the API keys %q, want six in %s", keys, printed)
+	}
+	for _, address := range found(printed, `https?://[^\s/]+/(#\S*)`) {
+		clicked := b.open(remote, address, 1280, 800)
+		clicked.waitText("whole sign-in link", "#signin-error")
+	}
+
+	// An address that has an API key signs in, with a warning unless it is on loopback.
+	exposed := n.addKey(t, "exposed", "reader")
+	p = b.open(remote, "#key= "+exposed, 1280, 800)
+	p.waitText("exposed reader", "#who")
+	p.waitText("history", "#outcomes")
+	p.evalString(`location.hash = ` + jsString("#key="+readerKey)) // another user, so the page reloads
+	p.waitFor(`state.apiKey === ` + jsString(readerKey) + ` && navigation.activation.navigationType === 'reload'`)
+	p.waitText("history", "#outcomes")
+	p = b.openSignedIn(n, exposed, "")
+	p.waitText("exposed reader", "#who")
+	p.waitFor(`!document.querySelector('#outcomes').textContent`)
+
+	b.quit()
+	history := text(t, filepath.Join(profile, "Default", "History"))
+	if !strings.Contains(history, exposed) {
+		t.Error("the history lacks an API key that was opened, so the test proves nothing")
+	}
+	for _, key := range keys {
+		if strings.Contains(history, key) {
+			t.Errorf("the history has the API key %s", key)
+		}
+	}
 }

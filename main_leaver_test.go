@@ -129,7 +129,7 @@ func (s *succession) populate() {
 		h.root().run(`systemctl disable --now confman
 			mkdir -m 0700 /etc/shop
 			cp /mnt/leaver/prod.age /etc/shop/
-			echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env`)
+			echo '` + hostPlaceholder + `' >/etc/shop/confman.env`)
 		h.root().run(s.blockWith("docs/run.md", "shop.service"))
 	}
 	for _, h := range s.apps {
@@ -183,16 +183,16 @@ func (s *succession) followList() {
 	s.me.awaitCluster(3)
 
 	g.step("spare-2", s.me)
-	hostURL := found(g.step("key add shop-2", s.me), `CONFMAN_URL=(\S+)`)[0]
-	s.me.run(strings.Replace(g.take("systemctl restart shop").text, "LINK", hostURL, 1))
+	g.step("key add shop-2", s.me)
+	g.step("systemctl restart shop", s.me)
 	s.me.retry(`[ "$(confman programs shop-production | grep -c 'running.*shop-2')" = 2 ]`)
 	printed := g.step("key rm shop", s.me)
-	links := regexp.MustCompile(`sign-in link.*: (https:\S+)`).FindAllStringSubmatch(printed, -1)
+	links := printedLinkPattern.FindAllString(printed, -1)
 	if len(links) != len(developers) {
 		s.t.Fatalf("want a link for each developer, got:\n%s", printed)
 	}
 	for i, name := range developers {
-		s.me.run(onLaptop(name, strings.Replace(g.snippet("login 'LINK'"), "LINK", links[i][1], 1)))
+		s.me.run(onLaptop(name, strings.Replace(g.snippet("login 'LINK'"), "LINK", links[i], 1)))
 	}
 
 	g.step("unshare", s.me)

@@ -101,7 +101,7 @@ func (c *smallCompany) addHostCredentials() {
 func (c *smallCompany) deployHostCredentials() {
 	c.t.Helper()
 	c.server.root().run(`cp prod-2.age /etc/shop/prod.age
-		echo 'CONFMAN_URL=LINK' >/etc/shop/confman.env
+		echo '` + hostPlaceholder + `' >/etc/shop/confman.env
 		systemctl restart shop`)
 	c.server.root().retry("confman programs shop-production | grep shop-2")
 	awaitShop(c.server, 3000, "has 19 characters")

@@ -448,7 +448,9 @@ func TestMaskAPIKeys(t *testing.T) {
 	unused := generateAPIKey()
 	for _, env := range [][]string{
 		{"CONFMAN_KEY=", "CONFMAN_URL=" + n.url + "/#key=" + adminKey},
+		{"CONFMAN_KEY=", "CONFMAN_URL=" + signInLink(n.url, adminKey, "")},
 		{"CONFMAN_KEY=", "CONFMAN_KEY_FILE=key"},
+		{"CONFMAN_URL=" + n.url + "," + signInLink(n.url, unused, "")},
 		{"CONFMAN_URL=" + n.url + "/#key=" + unused + "," + n.url},
 	} {
 		s := newShell(t, adminKey, n)

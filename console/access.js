@@ -309,8 +309,8 @@ function showNewKey(issued) {
       h('section.stack', {tabindex: -1, 'data-autofocus': true},
         step('Copy it now. It will not be shown again.', issued.key, 'API key')),
       issued.role !== 'app' && h('section.stack', h('h3', 'For a person'),
-        step('Send them this link to paste into the sign-in form. If opened, it stays in the browser’s history.',
-          `${url}#key=${issued.key}`, 'sign-in link'),
+        // The space keeps the API key out of a click; see signInLink in api_access.go.
+        step('Send them this link to paste into the sign-in form.', `${url}#key= ${issued.key}`, 'sign-in link'),
         issued.role === 'admin' && [
           h('p', 'If they need to decrypt secrets, ask for the public key that ', mono('confman -keygen age'),
             ' prints on their machine.'),

@@ -64,7 +64,7 @@
 //   browser.js       the check for a browser that is too old
 import {onKeyDown, ignoreComposition} from './keyboard.js'
 import {startShell} from './shell.js'
-import {extractKey, showSignIn, hideSignIn, keepLogin, finishSSO} from './signin.js'
+import {takeLinkedKey, warnAboutHistory, incompleteLink, showSignIn, hideSignIn, keepLogin, finishSSO} from './signin.js'
 import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
@@ -107,10 +107,8 @@ function signIn(apiKey) {
 
 async function start() {
   if (!isSupported) return
-  if (location.hash.startsWith('#key=')) { // a sign-in link
-    state.apiKey = extractKey(location.hash)
-    history.replaceState(null, '', '#/')
-  }
+  const isLink = location.hash.startsWith('#key=')
+  if (isLink) state.apiKey = takeLinkedKey()
   if (location.hash.startsWith('#signed-in?')) {
     try {
       const login = await finishSSO()
@@ -121,7 +119,10 @@ async function start() {
       return showSignIn(error.detail, signIn)
     }
   }
-  if (!state.apiKey) return showSignIn($('signin') && 'Invalid API key', signIn)
+  if (!state.apiKey) {
+    disconnect()
+    return showSignIn(isLink || $('signin') ? incompleteLink : null, signIn)
+  }
 
   try {
     const [whoami] = await Promise.all([send({path: '/whoami'}), resync()])
@@ -134,6 +135,7 @@ async function start() {
   keepLogin()
   if (!claimTab(state.me.actor)) return location.reload()
   hideSignIn()
+  warnAboutHistory()
   emit('status')
   await navigate({force: true})
   setTimeout(finishLoading, 100) // after the first view has painted

@@ -1,7 +1,7 @@
 // Signing in with an API key, a link or SSO, and signing out.
 
 import {quiet, send, problem} from './api.js'
-import {button, codeBlock, field, closeDialog, submitButton} from './components.js'
+import {button, codeBlock, field, closeDialog, lastingToast, submitButton} from './components.js'
 import {state, emit, tabStorage, deviceStorage, decode} from './state.js'
 import {mono} from './format.js'
 import {$, h, fill} from './dom.js'
@@ -10,10 +10,31 @@ import {$, h, fill} from './dom.js'
  * Extracts the API key from pasted text or a sign-in link, ignoring invisible characters and
  * punctuation.
  */
-export function extractKey(text) {
+function extractKey(text) {
   const [, linked] = text.split('#key=')
   const key = (linked === undefined ? text : decode(linked).split('/ca=')[0]).replace(/[^ -~]/g, '').trim()
   return /^cm_[\w-]{43}(?![\w-])/.exec(key.replace(/[ <>]/g, ''))?.[0] ?? key
+}
+
+/** What the form shows after a click on a sign-in link, which ends at the space before the API key. */
+export const incompleteLink = 'Paste the whole sign-in link, including the part after the space'
+
+const isLoopback = /^(127(\.\d+){3}|\[::1\]|(.+\.)?localhost)$/.test(location.hostname)
+
+/** Returns the API key in the address, which may be empty, and removes it from there. */
+export function takeLinkedKey() {
+  const apiKey = extractKey(location.hash)
+  history.replaceState(null, '', '#/') // the browser has already recorded the visit
+  if (apiKey && !isLoopback) tabStorage.keyInHistory = 'yes' // signing in may reload the page
+  return apiKey
+}
+
+/** Warns once if this tab was opened with an API key in its address. */
+export function warnAboutHistory() {
+  if (!tabStorage.keyInHistory) return
+  delete tabStorage.keyInHistory
+  lastingToast('The address that you opened has put an API key into this browser’s history. ',
+    'Delete that entry, or have the API key rotated.')
 }
 
 /** Covers the current view, which keeps its state. */
@@ -43,7 +64,7 @@ export function showSignIn(error, onKey) {
   }
   cover(h('form', {onsubmit}, h('img', {src: 'console/icon.svg', alt: ''}), h('h1', 'Sign in to Confman'), providers,
     field('API key', input), h('p.error', {id: 'signin-error', role: 'alert'}, error), submitButton('Sign in'),
-    h('p.hint', 'Paste the API key or the sign-in link from your administrator. ',
+    h('p.hint', 'Paste the API key or the whole sign-in link from your administrator. ',
       'If you just started this server, the admin API key is in ', mono('data/node1/admin.key'), '.')))
   input.focus()
   listProviders(providers)
