@@ -1,6 +1,8 @@
 // How the client tells clusters apart. An address may lead to a restored copy, to a site that was given
 // up, or to a server that has lost its data. Confman-Revision reveals most of these: within one cluster,
 // it never crosses a multiple of restoreGap, and a linearizable read never lowers it.
+// It does not distinguish two restores of one cluster, or unrelated clusters, unless a read finds
+// fewer changes than before.
 
 package main
 
