@@ -548,7 +548,7 @@ func (g *guide) finish(term *hostTerminal) {
 // be only one.
 func (g *guide) snippet(command string) string {
 	g.t.Helper()
-	page := text(g.t, g.page)
+	page := unindentedText(g.t, g.page)
 	prose := regexp.MustCompile("(?ms)^```.*?^```").ReplaceAllString(page, "")
 	all := slices.Concat(found(prose, "`([^`\n]+)`"), found(page, "(?s)```console\n(.*?)```"))
 	all = slices.DeleteFunc(all, func(s string) bool { return !strings.Contains(s, command) })

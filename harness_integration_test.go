@@ -59,11 +59,23 @@ type manualBlock struct {
 	hidden bool // scaffolding in an HTML comment, "<!-- test" to "-->", whose output is ignored
 }
 
+var indentedBlockPattern = regexp.MustCompile("(?ms)^( +)(?:```|<!-- test).*?\n.*?^ *(?:```|-->)$")
+
+// unindentedText returns a page in which the blocks of its lists start at the margin, as a reader
+// would copy them.
+func unindentedText(t *testing.T, page string) string {
+	t.Helper()
+	return indentedBlockPattern.ReplaceAllStringFunc(text(t, page), func(block string) string {
+		indent := indentedBlockPattern.FindStringSubmatch(block)[1]
+		return strings.ReplaceAll(strings.TrimPrefix(block, indent), "\n"+indent, "\n")
+	})
+}
+
 var shellBlockPattern = regexp.MustCompile("(?ms)^(?:```sh|<!-- test)\n(.*?)^(?:```|-->)\n(?:```\n(.*?)^```\n)?")
 
 func manualBlocks(t *testing.T, page string) (all []manualBlock) {
 	t.Helper()
-	s := text(t, page)
+	s := unindentedText(t, page)
 	for _, m := range shellBlockPattern.FindAllStringSubmatchIndex(s, -1) {
 		b := manualBlock{line: 1 + strings.Count(s[:m[0]], "\n"), text: s[m[2]:m[3]]}
 		b.hidden = s[m[0]] == '<'

@@ -148,13 +148,13 @@ func onLaptop(name, command string) string {
 	return "XDG_CONFIG_HOME=~/laptops/" + name + " " + command
 }
 
-// openLeaverList returns the blocks of the list, which are indented under its steps.
+// openLeaverList returns the console blocks of the list for an admin.
 func openLeaverList(t *testing.T, oldnew ...string) *guide {
 	t.Helper()
 	g := openGuide(t, "docs/leavers.md", oldnew...)
-	page := text(t, g.page)
+	page := unindentedText(t, g.page)
 	g.blocks = nil
-	for _, m := range regexp.MustCompile("(?ms)^ +```console\n(.*?)^ +```$").FindAllStringSubmatchIndex(page, -1) {
+	for _, m := range regexp.MustCompile("(?ms)^```console\n(.*?)^```$").FindAllStringSubmatchIndex(page, -1) {
 		g.blocks = append(g.blocks, manualBlock{line: 1 + strings.Count(page[:m[0]], "\n"), text: page[m[2]:m[3]]})
 	}
 	return g
@@ -296,7 +296,7 @@ func (s *succession) checkOldNodeRefused() {
 	third.awaitReason("10.0.1.12", "waiting for a response")
 	for term, command := range map[*hostTerminal]string{
 		s.me:             "CONFMAN_URL=https://10.0.1.12:5000 CONFMAN_KEY=unknown CONFMAN_CA=authority.crt confman ls",
-		s.apps[0].root(): `CONFMAN_URL=$(sed 's/^CONFMAN_URL=//; s/,.*//; s/10.0.1.10/10.0.1.12/' /etc/shop/confman.env) confman ls`,
+		s.apps[0].root(): `env $(sed 's/,.*//; s/10.0.1.10/10.0.1.12/' /etc/shop/confman.env) confman ls`,
 	} {
 		term.mustFail(command)
 		term.retry(command + " 2>&1 | grep -E 'untrusted CA|certificate'") // a replaced machine may be unreachable at first

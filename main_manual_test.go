@@ -140,7 +140,12 @@ func TestManualCommands(t *testing.T) {
 			s := text(t, page)
 			for i, b := range blocks {
 				if got := outputs[i]; !b.matches(got) {
-					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.output+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
+					for _, newline := range []string{"\n", "\n   "} { // the block may be in a list
+						withOutput := func(output string) string {
+							return strings.ReplaceAll("```sh\n"+b.text+"```\n```\n"+output+"```", "\n", newline)
+						}
+						s = strings.Replace(s, withOutput(b.output), withOutput(got), 1)
+					}
 				}
 			}
 			if err := os.WriteFile(page, []byte(s), 0o644); err != nil {
@@ -276,7 +281,7 @@ func (b manualBlock) matches(output string) bool {
 }
 
 // volatileOutput matches output that changes from run to run, such as hashes, times and keys.
-var volatileOutput = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|valid until [0-9-]+|` +
+var volatileOutput = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|"salt":"[\w-]{22}"|valid until [0-9-]+|` +
 	`age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|` +
 	`Date: .*|Content-Length: \d+|` +
 	`(?:Staleness-Ms: |"stalenessMs":|"lastContactMs":|"diskFreeBytes":|"term":|size=|process )-?\d+|` +

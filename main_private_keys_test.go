@@ -147,7 +147,7 @@ func (c *smallCompany) restore(backup string) {
 func (c *smallCompany) startShop() {
 	c.t.Helper()
 	installShop(c.server, "npm", 3000)
-	_, createUnit, _ := strings.Cut(c.blockWith("docs/first-week.md", "shop.service"), "\n") // without the new link
+	_, createUnit, _ := strings.Cut(c.blockWith("docs/first-week.md", "shop.service"), "END\n") // without the new API key
 	c.server.root().run("cp -r /mnt/safe/shop-2 /etc/shop\n" + createUnit)
 }
 
