@@ -160,7 +160,10 @@ func TestLoginLink(t *testing.T) {
 	}
 	ana.mustRun("login", link[:len(link)-20], link[len(link)-20:])
 	ana.mustRun("login", address, rest)
+	ana.mustRun("login", otherURL+",", address, rest)
 	ana.mustRun("logout")
+	ana.mustRun("logout")
+	ana.wantInTerminal(1, "confman login", replyTo("API key: ", address+"\n"+rest+"\n"), "login", n.url)
 	ana.wantInTerminal(0, "you are ana", replyTo("API key: ", rest+"\n"), "login", address)
 	ana.mustRun("logout")
 	pinned := address + strings.TrimPrefix(rest, key)
@@ -239,6 +242,16 @@ func TestLoginLink(t *testing.T) {
 	app.env = append(app.env, "CONFMAN_URL="+pinnedAddress(otherURL, wrongCA), "CONFMAN_KEY="+key)
 	app.mustFail(1, "the API key was not sent", "get", "login-link")
 	ana.wantPrefix("1 changed", "set", "login-link", "A=2")
+
+	// The pin also serves a job whose credential is a token. An API key stands in for that here.
+	github := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `{"value":%q}`, key)
+	}))
+	defer github.Close()
+	job := newHomeShell(t)
+	job.env = append(job.env, "CONFMAN_URL="+pinnedAddress(otherURL, fingerprint(ca.cert)),
+		"ACTIONS_ID_TOKEN_REQUEST_URL="+github.URL+"/?api-version=2.0", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=job")
+	job.mustRun("get", "login-link")
 }
 
 // TestLoginUnreachableServer checks that login does not prompt if the server is down.
@@ -290,6 +303,9 @@ func TestParseServerSpec(t *testing.T) {
 		{"::1", "http://[::1]:5000", ""},
 		{"https://intranet/confman/", "https://intranet/confman", ""},
 		{"confman.example.com", "http://confman.example.com:5000", ""},
+		{"https://a/#key= https://b", "", ""},
+		{"https://a/#key= cm _rest,https://b", "", ""},
+		{"https://a/#key= sec ret/ca=5f,https://b", "", ""},
 		{"ftp://a", "", ""},
 		{"http:/a", "", ""},
 		{"", "", ""},

@@ -273,6 +273,8 @@ func newMessageQueue() *logQueue {
 	return &logQueue{out: safeStderr, gapLine: gapLine, isOrderly: true}
 }
 
+var errSeveralLines = errors.New("the prompt accepts only one line; redirect a multiline value from a file with <FILE")
+
 // readSecret prompts for a line with echo turned off. If standard input is not a terminal, it reads
 // all of it instead.
 func readSecret(prompt string) (string, error) {
@@ -302,7 +304,7 @@ func readSecret(prompt string) (string, error) {
 		return "", err
 	}
 	if discardInput(os.Stdin) { // the shell would run the remaining lines and save them in its history
-		return "", errors.New("the prompt accepts only one line; redirect a multiline value from a file with <FILE")
+		return "", errSeveralLines
 	}
 	if err := checkTypedLines(b); err != nil {
 		return "", err

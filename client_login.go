@@ -86,7 +86,9 @@ func (c *apiClient) selectServer() error {
 			saved, isSaved = findClusterLogin(logins, spec.urls)
 		}
 		if !isSaved {
-			return c.configureGitHub(spec.urls)
+			err := c.configureGitHub(spec.urls)
+			c.pinCA(spec.caFingerprint)
+			return err
 		}
 		c.keySource = loginKeySource
 		return c.configure(savedLogin{URLs: spec.urls, Key: saved.Key, Certificates: saved.Certificates})
@@ -131,13 +133,19 @@ func (c *apiClient) configureKey(spec serverSpec, key string, saved savedLogin) 
 	if err := c.configure(savedLogin{URLs: spec.urls, Key: key, Certificates: saved.Certificates}); err != nil {
 		return err
 	}
-	c.caFingerprint = spec.caFingerprint
-	if spec.caFingerprint != "" {
-		c.identity.cas = []string{spec.caFingerprint}
-	} else if os.Getenv("CONFMAN_CA") != "" {
+	if os.Getenv("CONFMAN_CA") != "" {
 		c.identity.cas = nil
 	}
+	c.pinCA(spec.caFingerprint)
 	return nil
+}
+
+// pinCA makes a configured client trust the CA that has a fingerprint, unless that is "".
+func (c *apiClient) pinCA(fingerprint string) {
+	c.caFingerprint = fingerprint
+	if fingerprint != "" {
+		c.identity.cas = []string{fingerprint}
+	}
 }
 
 // warnIfAmbiguous names the server, once, if the user may have meant another one.
@@ -285,7 +293,7 @@ var errTruncatedLink = usageErrorf("the link is truncated; copy all of it")
 // sign-in link.
 func parseServerSpec(text string) (spec serverSpec, err error) {
 	const example = "use the form http://10.0.1.11:5000"
-	addresses := strings.FieldsFunc(cleanPastedLink(joinLinks(text)), func(r rune) bool { return strings.ContainsRune(", \n\r", r) })
+	addresses := strings.FieldsFunc(cleanPastedLink(text), func(r rune) bool { return strings.ContainsRune(", \n\r", r) })
 	if len(addresses) == 0 {
 		return spec, usageErrorf("missing server address; " + example)
 	}
@@ -298,12 +306,16 @@ func parseServerSpec(text string) (spec serverSpec, err error) {
 		if strings.HasPrefix(address, "cm_") || hasCredential(base) { // a DNS query would disclose it
 			return spec, usageErrorf("expected a server address, not an API key or a private key; " + example)
 		}
+		if strings.Contains(base, "/ca=") { // the end of a link that was split within its API key
+			return serverSpec{}, errTruncatedLink
+		}
 		if rest, ok := strings.CutPrefix(fragment, "key="); ok {
 			key, ca, hasCA := strings.Cut(rest, "/ca=")
 			partialCA := hasCA && len(ca) != hex.EncodedLen(sha256.Size)
 			partialSeparator := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/")
-			splitKey := isTruncatedKey(key) && len(addresses) > 1
-			if partialCA || partialSeparator || splitKey {
+			splitKey := (isTruncatedKey(key) || key == "c" || key == "cm") && len(addresses) > 1
+			isNextAddress := strings.Contains(key, "://")
+			if partialCA || partialSeparator || splitKey || isNextAddress {
 				return spec, errTruncatedLink
 			}
 			spec.key, spec.caFingerprint = key, ca
@@ -374,8 +386,9 @@ func completeURL(address string) string {
 var completeLinkPattern = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
 
 // cleanPastedLink removes the line breaks, quoting and punctuation that email and chat add to a
-// sign-in link. It returns any other text unchanged.
+// sign-in link. In any other text, it only joins the halves of each link.
 func cleanPastedLink(text string) string {
+	text = joinLinks(text)
 	joined := strings.Map(func(r rune) rune {
 		if unicode.IsSpace(r) || !unicode.IsPrint(r) || r == '<' || r == '>' {
 			return -1

@@ -81,7 +81,7 @@ func inheritedAPIKeys(c credentials) []string {
 		key, _ := readAPIKeyFile(c.keyFile) // a child could not read it either
 		keys = append(keys, key)
 	}
-	for _, match := range linkAPIKey.FindAllStringSubmatch(joinLinks(os.Getenv("CONFMAN_URL")), -1) {
+	for _, match := range linkAPIKey.FindAllStringSubmatch(cleanPastedLink(os.Getenv("CONFMAN_URL")), -1) {
 		keys = append(keys, match[1])
 	}
 	return keys

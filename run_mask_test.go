@@ -450,6 +450,7 @@ func TestMaskAPIKeys(t *testing.T) {
 		{"CONFMAN_KEY=", "CONFMAN_URL=" + n.url + "/#key=" + adminKey},
 		{"CONFMAN_KEY=", "CONFMAN_URL=" + signInLink(n.url, adminKey, "")},
 		{"CONFMAN_KEY=", "CONFMAN_KEY_FILE=key"},
+		{"CONFMAN_URL=<" + n.url + "/#key=> " + unused},
 		{"CONFMAN_URL=" + n.url + "," + signInLink(n.url, unused, "")},
 		{"CONFMAN_URL=" + n.url + "/#key=" + unused + "," + n.url},
 	} {

@@ -13,7 +13,8 @@ import {$, h, fill} from './dom.js'
 function extractKey(text) {
   const [, linked] = text.split('#key=')
   const key = (linked === undefined ? text : decode(linked).split('/ca=')[0]).replace(/[^ -~]/g, '').trim()
-  return /^cm_[\w-]{43}(?![\w-])/.exec(key.replace(/[ <>]/g, ''))?.[0] ?? key
+  const generated = text => /^cm_[\w-]{43}(?![\w-])/.exec(text)?.[0]
+  return generated(key) ?? generated(key.replace(/[ <>]/g, '')) ?? key // other text may follow, or a mail may wrap it
 }
 
 /** What the form shows after a click on a sign-in link, which ends at the space before the API key. */
