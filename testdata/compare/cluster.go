@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"io/fs"
@@ -166,6 +167,18 @@ func (c *cluster) preload() error {
 		err = leader.putAll(batch)
 	}
 	return err
+}
+
+// eventSize returns the mean size of a Confman cluster's latest events, which it stores as the API
+// returns them. The size of a file would also show how many happen to fit a page.
+func (c *cluster) eventSize() (int, error) {
+	const count = 1000
+	leader, err := c.leader()
+	if err != nil {
+		return 0, err
+	}
+	page, err := leader.(confmanClient).do(context.Background(), "GET", fmt.Sprint("/api/v1/audit?limit=", count), "")
+	return len(page) / count, err
 }
 
 // warmCache reads the nodes' databases into the page cache. Some virtual machines evict the pages

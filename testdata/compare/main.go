@@ -151,6 +151,13 @@ func run(binaries []string) error {
 	if *failover {
 		return compareFailover(clusters, selected)
 	}
+	for _, c := range clusters[1:] {
+		size, err := c.eventSize()
+		if err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
+		}
+		fmt.Printf("%s: %d bytes per event\n\n", c.name, size)
+	}
 	fmt.Println("| Workload | Clients | System | Requests/s | Ratio | p50 (ms) | p99 (ms) | Server CPU (µs/request) |")
 	fmt.Println("|---|--:|---|--:|--:|--:|--:|--:|")
 	for _, w := range workloads {
