@@ -41,8 +41,8 @@ func (g *guesser) remember(t *testing.T, n *node) {
 	}
 }
 
-// recover returns the PINs that a hash in fetched confirms. It tries every guess without a salt, and with
-// each salt in fetched, also as the seed of another.
+// recover returns the PINs that a hash in fetched confirms. It tries every guess without a salt,
+// and with each salt in fetched, also as the seed of another.
 func (g *guesser) recover(fetched string) (pins []string) {
 	hashes := map[[sha256.Size]byte]bool{}
 	for _, text := range found(fetched, `([0-9a-f]{64})`) {
@@ -204,7 +204,8 @@ func TestSaltsOfStoredClusters(t *testing.T) {
 	}
 }
 
-// TestEmptyStoreMayLag checks that a node does not take its cluster for new until it has applied the log.
+// TestEmptyStoreMayLag checks that a node does not take its cluster for new until it has applied
+// the log.
 func TestEmptyStoreMayLag(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node

@@ -111,8 +111,9 @@ func TestConsoleSearchText(t *testing.T) {
 	p.waitFor(`!JSON.stringify([navigation.entries().map(e => e.url), history.state, {...sessionStorage}, {...localStorage}]).includes('swordfish')`)
 }
 
-// TestClickedLinkLeavesNoKey opens every URL that is printed with a new API key, as far as a terminal or a
-// chat client would, and then searches the browser's history. The headless shell keeps none.
+// TestClickedLinkLeavesNoKey opens every URL that is printed with a new API key, as far as a
+// terminal or a chat client would, and then searches the browser's history. The headless shell keeps
+// none.
 func TestClickedLinkLeavesNoKey(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
