@@ -14,7 +14,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"math/big"
 	"regexp"
 	"regexp/syntax"
@@ -65,36 +64,26 @@ func (set *ruleSet) covers(ns string) bool { return set.ns != ns && set.targets.
 // meaning there.
 func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
 
-// violatedRule returns the source text of the first rule that value violates. It does not check
-// secrets, and skips the rules for which value is too large; see uncheckedNote.
-func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, violated bool) {
+// violation describes the first rule that value violates, or returns "". It does not check secrets,
+// and never includes the value.
+func (set *ruleSet) violation(key, value string, compile func(text string) *rule) string {
 	if isEncrypted(value) {
-		return "", false
-	}
-	for _, text := range set.rulesFor(key) {
-		if r := compile(text); len(value) <= r.maxCheckedBytes() && !r.allows(value) {
-			return text, true
-		}
-	}
-	return "", false
-}
-
-// uncheckedNote returns a warning if value is too large for one of its rules, and "" otherwise.
-func (set *ruleSet) uncheckedNote(key, value string, compile func(text string) *rule) string {
-	if isEncrypted(value) || len(value) <= maxRuleBytes {
 		return ""
 	}
 	for _, text := range set.rulesFor(key) {
-		if limit := compile(text).maxCheckedBytes(); len(value) > limit {
-			return fmt.Sprintf("%s was not checked against its validation rule in %s: the value has %d bytes, "+
-				"over the limit of %d for that regular expression", truncate(key, 100), set.ns, len(value), limit)
+		switch r := compile(text); {
+		case r.re != nil && len(value) > r.maxMatchedBytes():
+			return fmt.Sprintf("%s has %d bytes, over the limit of %d for its regular expression "+
+				"(validation rule in %s; a simpler one allows more)", truncate(key, 100), len(value), r.maxMatchedBytes(), set.ns)
+		case !r.allows(value):
+			return set.describeRule(key, text)
 		}
 	}
 	return ""
 }
 
-// violationMessage describes a violated rule. It never includes the value.
-func (set *ruleSet) violationMessage(key, text string) string {
+// describeRule says what a rule requires of a key. A stored rule can be a mistyped range.
+func (set *ruleSet) describeRule(key, text string) string {
 	if hint := rangeHint(text); hint != "" {
 		return fmt.Sprintf("%s must match the regular expression %s (validation rule in %s; %s)", truncate(key, 100), text, set.ns, hint)
 	}
@@ -117,10 +106,11 @@ var (
 	digitClass = regexp.MustCompile(`^\[[0-9]-[0-9]\]$`)
 )
 
-// rangeHint returns advice for a rule that looks like a mistyped range, and "" for any other.
+// rangeHint returns advice for a rule that looks like a mistyped range, and "" for any other. A
+// rule that starts with "(?" is certainly meant as a regular expression.
 func rangeHint(text string) string {
 	text = strings.TrimSpace(text)
-	if len(text) > 100 || rangePattern.MatchString(text) {
+	if len(text) > 100 || rangePattern.MatchString(text) || strings.HasPrefix(text, "(?") {
 		return ""
 	}
 	unanchored := strings.TrimSuffix(strings.TrimPrefix(text, "^"), "$")
@@ -227,14 +217,9 @@ func regexpSize(tree *syntax.Regexp) (steps, runes int) {
 	return steps, runes
 }
 
-// maxCheckedBytes returns the size of the largest value that may be passed to allows. It is at
-// least maxRuleBytes, and more for a smaller expression.
-func (r *rule) maxCheckedBytes() int {
-	if r.re == nil {
-		return math.MaxInt
-	}
-	return maxRegexpSteps * maxRuleBytes / r.steps
-}
+// maxMatchedBytes returns the size of the largest value that may be passed to allows, if the rule
+// is a regular expression. It is at least maxRuleBytes, and more for a smaller expression.
+func (r *rule) maxMatchedBytes() int { return maxRegexpSteps * maxRuleBytes / r.steps }
 
 // allows reports whether value satisfies the rule.
 func (r *rule) allows(value string) bool {
@@ -249,8 +234,8 @@ func (r *rule) allows(value string) bool {
 	return r.re != nil && r.re.MatchString(value)
 }
 
-// checkRuleEntry validates one key of the rule namespace ns. The notes warn about likely mistakes.
-func checkRuleEntry(ns, key, value string, compiler *ruleCompiler) (violations, notes []string) {
+// checkRuleEntry validates one key of the rule namespace ns.
+func checkRuleEntry(ns, key, value string, compiler *ruleCompiler) (violations []string) {
 	if key == rulesKey {
 		targets := patterns(strings.Fields(value))
 		if len(targets) == 0 || targets.validate() != nil {
@@ -263,15 +248,16 @@ func checkRuleEntry(ns, key, value string, compiler *ruleCompiler) (violations, 
 		}
 	}
 	if !isRule(key) {
-		return violations, nil
+		return violations
 	}
 	hint := rangeHint(value)
 	if err := compiler.compile(value).err; err != nil {
 		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
 	} else if hint != "" {
-		notes = append(notes, fmt.Sprintf("the validation rule for %s is a regular expression; %s", truncate(key, 100), hint))
+		violations = append(violations, fmt.Sprintf("%s looks like a mistyped range; %s; "+
+			"for a regular expression, enclose it in (?:...)", truncate(key, 100), hint))
 	}
-	return violations, notes
+	return violations
 }
 
 // maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.

@@ -353,7 +353,7 @@ func TestWorkEndsWithRequest(t *testing.T) {
 		},
 		"rules": func(c *request) error {
 			sets, _ := s.rules.current(s.store)
-			_, _, err := s.findViolations(&pendingWrite{write: c.newWrite(), cmd: setCommand("web", "a", "2")}, sets, false)
+			_, err := s.findViolations(&pendingWrite{write: c.newWrite(), cmd: setCommand("web", "a", "2")}, sets, false)
 			return err
 		},
 	} {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -85,16 +86,16 @@ func TestParseRule(t *testing.T) {
 	}
 }
 
-// TestRulesOnLargeValues checks which large values violate a rule, and which are left unchecked.
+// TestRulesOnLargeValues checks which large values violate a rule, and which only for their size.
 func TestRulesOnLargeValues(t *testing.T) {
 	t.Parallel()
 	const budget = maxRegexpSteps * maxRuleBytes
 	number := func(size int) string { return strings.Repeat("0", size-1) + "7" }
 	literal := strings.Repeat("a", 1000) // one step for each letter
 	for _, tt := range []struct {
-		rules               []string
-		value               string
-		violated, unchecked bool
+		rules              []string
+		value              string
+		violated, tooLarge bool
 	}{
 		{[]string{"1..100"}, number(maxRuleBytes), false, false},
 		{[]string{"1..100"}, number(maxRuleBytes + 1), true, false},
@@ -104,19 +105,18 @@ func TestRulesOnLargeValues(t *testing.T) {
 		{[]string{"[0-9]+"}, number(100_000), false, false},
 		{[]string{"[0-9]+"}, number(100_000) + "x", true, false},
 		{[]string{literal}, number(budget / 1000), true, false},
-		{[]string{literal}, number(budget/1000 + 1), false, true},
+		{[]string{literal}, number(budget/1000 + 1), true, true},
 		{[]string{literal}, secretHeader + number(budget/1000), false, false},
 		{[]string{literal, "1..100"}, number(100_000), true, true},
-		{[]string{"[0-9]+", literal}, number(100_000), false, true},
+		{[]string{"[0-9]+", literal}, number(100_000), true, true},
 		{[]string{"(invalid"}, number(100_000), true, false},
 	} {
 		var compiler ruleCompiler
 		set := &ruleSet{byName: map[string][]string{"K": tt.rules}}
-		_, violated := set.violatedRule("K", tt.value, compiler.compile)
-		note := set.uncheckedNote("K", tt.value, compiler.compile)
-		if violated != tt.violated || (note != "") != tt.unchecked {
-			t.Errorf("%.20q with %d bytes: got violated %t and note %q, want %t and %t",
-				tt.rules, len(tt.value), violated, note, tt.violated, tt.unchecked)
+		got := set.violation("K", tt.value, compiler.compile)
+		if (got != "") != tt.violated || strings.Contains(got, fmt.Sprint(budget/1000)) != tt.tooLarge {
+			t.Errorf("%.20q with %d bytes: got %.200q, want a violation: %t, with the limit: %t",
+				tt.rules, len(tt.value), got, tt.violated, tt.tooLarge)
 		}
 	}
 }
@@ -134,7 +134,7 @@ func TestRangeHint(t *testing.T) {
 		"nothing else":      {"1..max", "1..5|none", ".5..1", "1e3..1e6", "0..*"},
 		"lower bound first": {"100-1", "2026-01"},
 		"without units":     {"1s..30s", "1-64MB", "0..100%"},
-		"":                  {"1..100", " -1 .. 9 ", "[0-9]", "[1-5]", "[0-9]+", "80|443", "1.5", "2026-01-31", "a-z", "", "...", `\d{1,5}`, "^[0-9]$", `10\..*`},
+		"":                  {"1..100", " -1 .. 9 ", "[0-9]", "[1-5]", "[0-9]+", "80|443", "1.5", "2026-01-31", "a-z", "", "...", `\d{1,5}`, "^[0-9]$", `10\..*`, "(?:1-5)", "(?:1..*)"},
 	} {
 		for _, text := range texts {
 			got := rangeHint(text)
@@ -236,8 +236,8 @@ func TestRuleCacheFollowsState(t *testing.T) {
 	expect("r[a b-*] 2 ")
 	w.apply(setCommand("r", "B", "y"), setCommand("a", "A", "6"))
 	expect("r[a b-*] 2 ")
-	if text, violated := findRuleSet(cache.sets, "r").violatedRule("b", "x", new(ruleCompiler).compile); text != "y" || !violated {
-		t.Errorf("got violated rule %q, want y", text)
+	if got := findRuleSet(cache.sets, "r").rulesFor("b"); !slices.Equal(got, []string{"y"}) {
+		t.Errorf("got the rules %q for b, want y", got)
 	}
 	w.apply(setCommand("s", "C", "z"), setCommand("s", rulesKey, "a"), deleteCommand("r", "A"))
 	expect("r[a b-*] 1 s[a] 1 ")
@@ -463,7 +463,7 @@ func TestRulesCoverEverySpelling(t *testing.T) {
 			}
 		}
 		set := newRuleSet("rules", typedValues(rulesKey+" = *", rule+" = good"))
-		_, isRefused := set.violatedRule(later, "bad", compiler.compile)
+		isRefused := set.violation(later, "bad", compiler.compile) != ""
 
 		for _, d := range deliveries {
 			c := apiClient{delivery: d}
