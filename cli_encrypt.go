@@ -118,8 +118,8 @@ func predecessors(current namespaceData) func(key string) entry {
 }
 
 // encryptFlatFile encrypts the selected settings of a file and those that are already secrets in the
-// namespace, and plans its write. With prune, that deletes the variables that the file omits. checkTypes
-// decides about a result of lostTypes that is not empty.
+// namespace, and plans its write. With prune, the file is an edited export, and the variables that it
+// omits are deleted. checkTypes decides about a result of lostTypes that is not empty.
 func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespaceData, selected secretSelection, prune bool,
 	checkTypes func(finding string) error,
 ) (file encryptedFile, err error) {
@@ -130,6 +130,7 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 	if err != nil {
 		return file, describeProblem(err)
 	}
+	parsed.isEdited = prune
 	stored := current.typedValues()
 	resolved, err := parsed.resolve(stored, prune)
 	if err == nil {
