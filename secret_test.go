@@ -550,7 +550,7 @@ func TestUnlabelledSecrets(t *testing.T) {
 }
 
 // TestUnlabelledSecretWithRedactedList checks that the current list does not stand in for a
-// redacted one.
+// redacted one, and that nobody loses access for lack of it.
 func TestUnlabelledSecretWithRedactedList(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
@@ -559,10 +559,11 @@ func TestUnlabelledSecretWithRedactedList(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ana, slipped := newIdentity(t), newIdentity(t)
-	list := fmt.Sprint(own[0], " ", ana.Recipient())
+	ana, host, slipped := newIdentity(t), newIdentity(t), newIdentity(t)
+	list := fmt.Sprint(own[0], " ", ana.Recipient(), " ", host.Recipient())
+	n.put(t, namesNamespace, "ana", ana.Recipient().String())
 	n.put(t, "app", recipientsKey, list)
-	n.put(t, "app", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient()))
+	n.put(t, "app", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient(), host.Recipient()))
 	n.put(t, "app", recipientsKey, fmt.Sprint(list, " ", slipped.Recipient()))
 	s.okWithStderr("older backups", "", "redact", "app", recipientsKey, "-y")
 
@@ -570,12 +571,21 @@ func TestUnlabelledSecretWithRedactedList(t *testing.T) {
 	if code != 1 || !strings.Contains(stderr, `run "confman reseal app" first`) {
 		t.Errorf("share: got status %d, want 1 and a hint: %s", code, stderr)
 	}
-	s.okWithStderr("is on the list but does not get TOKEN", "", "unshare", "app", ana.Recipient().String(), "-y")
-	for _, id := range []*age.X25519Identity{ana, slipped} {
-		if _, ok := openWith(id, n.get(t, "app", "TOKEN").Value); ok {
-			t.Errorf("%s can decrypt the secret", id.Recipient())
+	wantAccess := func(want map[*age.X25519Identity]bool) {
+		t.Helper()
+		for id, want := range want {
+			if _, got := openWith(id, n.get(t, "app", "TOKEN").Value); got != want {
+				t.Errorf("%s: got access %t, want %t", id.Recipient(), got, want)
+			}
 		}
 	}
+	s.wantExit(1, "", "unshare * ana -y", "ana may still decrypt TOKEN", `"confman reseal app"`)
+	wantAccess(map[*age.X25519Identity]bool{host: true, slipped: false})
+
+	s.wantExit(1, "", "unshare app -y "+slipped.Recipient().String(), `"confman reseal app"`)
+	s.wantExit(0, "", "reseal app -y")
+	s.wantExit(0, "", "unshare * ana -y")
+	wantAccess(map[*age.X25519Identity]bool{ana: false, host: true, slipped: false})
 	s.mustRun("get", "app", "TOKEN")
 }
 
