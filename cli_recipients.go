@@ -421,7 +421,8 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	hasOnlyAlways := len(keys) > 0 && containsAll(l.Always, keys)
 	switch {
 	case isOutsider && hasOnlyAlways:
-		warnf(`only the public keys of "always" can decrypt the secrets of %s; you cannot, and its applications probably cannot`, w.ns)
+		warnf(`the secrets of %s are encrypted only to the recipients of '*', so you cannot decrypt them, and its applications `+
+			`probably cannot; an admin adds recipients with "confman share -always"`, w.ns)
 	case isOutsider && l.Managed:
 		var names []string
 		for _, r := range l.Recipients {
