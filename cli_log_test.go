@@ -372,6 +372,33 @@ func TestForwarderAwaitsNewKey(t *testing.T) {
 	}
 }
 
+// TestForwarderLosesLayer checks that "log -f" does not pass over the events of a layer that it can
+// no longer read.
+func TestForwarderLosesLayer(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	admin := newShell(t, adminKey, n)
+	n.put(t, "common", "A", "0")
+	n.put(t, "web", "A", "0")
+	n.put(t, "other", "A", "0")
+	s := newShell(t, "", n)
+	s.env = append(s.env, "CONFMAN_KEY_FILE=token")
+	s.writeText("token", admin.mustRun("key", "add", "notify", "-namespaces", "common,web,other"))
+	s.startForwarder("common,web", "--", "sh", "-c", "cat >>received")
+	s.waitForText("state", "\n")
+
+	admin.wantExit(0, "", "key set notify -namespaces common,web")
+	n.put(t, "common", "A", "first")
+	s.waitForText("received", "first")
+
+	admin.wantExit(0, "", "key set notify -namespaces web")
+	n.put(t, "common", "A", "second")
+	n.put(t, "web", "A", "third")
+	s.waitForText("stderr", "common: .*retrying")
+	admin.wantExit(0, "", "key set notify -namespaces common,web")
+	s.waitForText("received", "(?s)first.*second.*third")
+}
+
 // startTrimmed starts a node whose retention has deleted the history of "old", and none of "young".
 func startTrimmed(t *testing.T) *node {
 	t.Helper()

@@ -171,7 +171,8 @@ type eventStream struct {
 	c           *request
 	consistency readLevel
 	filter      eventFilter
-	last        eventID // the last event that was sent or filtered out
+	layers      patterns // those of ?namespaces that the caller could read at the start
+	last        eventID  // the last event that was sent or filtered out
 }
 
 const (
@@ -194,6 +195,10 @@ func (s *server) streamEvents(c *request) error {
 	filter, err := c.eventFilter()
 	if err != nil {
 		return err
+	}
+	var layers patterns
+	if c.query.Has("namespaces") {
+		layers = slices.DeleteFunc(splitPatterns(c.query.Get("namespaces")), c.cannotRead)
 	}
 	last, resume, err := s.streamStart(c)
 	if err != nil {
@@ -248,7 +253,7 @@ func (s *server) streamEvents(c *request) error {
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)
 	}
-	stream := &eventStream{c, fresh.level, filter, last}
+	stream := &eventStream{c, fresh.level, filter, layers, last}
 	err = stream.run(changed)
 	c.read = nil // the stream has recorded and logged its reads as they happened
 	return err
@@ -307,8 +312,10 @@ func (es *eventStream) run(changed subscription) error {
 		more := false
 		isAuthorized := false
 		err := c.viewAuthorized(func(v *view) (err error) {
-			isAuthorized = true
-			chunk, more, err = es.next(v)
+			// The filter would skip the events of a lost layer, and the client would never know.
+			if isAuthorized = !slices.ContainsFunc(es.layers, c.cannotRead); isAuthorized {
+				chunk, more, err = es.next(v)
+			}
 			return err
 		})
 		hasFallenBehind := errors.Is(err, errGone) // its next events were trimmed
@@ -347,6 +354,8 @@ func (es *eventStream) run(changed subscription) error {
 		}
 	}
 }
+
+func (c *request) cannotRead(ns string) bool { return !c.caller.can(roleReader, ns) }
 
 // send writes and flushes a chunk of the stream. Every chunk, even a keep-alive, counts as a read of
 // the stream's namespace. A stream of all namespaces reads only those whose events it sends.
