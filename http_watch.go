@@ -171,8 +171,7 @@ type eventStream struct {
 	c           *request
 	consistency readLevel
 	filter      eventFilter
-	layers      patterns // those of ?namespaces that the caller could read at the start
-	last        eventID  // the last event that was sent or filtered out
+	last        eventID // the last event that was sent or filtered out
 }
 
 const (
@@ -196,9 +195,8 @@ func (s *server) streamEvents(c *request) error {
 	if err != nil {
 		return err
 	}
-	var layers patterns
-	if c.query.Has("namespaces") {
-		layers = slices.DeleteFunc(splitPatterns(c.query.Get("namespaces")), c.cannotRead)
+	if err := c.checkNamedNamespaces(); err != nil {
+		return err
 	}
 	last, resume, err := s.streamStart(c)
 	if err != nil {
@@ -253,10 +251,21 @@ func (s *server) streamEvents(c *request) error {
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)
 	}
-	stream := &eventStream{c, fresh.level, filter, layers, last}
+	stream := &eventStream{c, fresh.level, filter, last}
 	err = stream.run(changed)
 	c.read = nil // the stream has recorded and logged its reads as they happened
 	return err
+}
+
+// checkNamedNamespaces refuses a stream if the caller may not read a namespace that ?namespaces names
+// without a wildcard. The stream's position would pass its events, and the client would never know.
+func (c *request) checkNamedNamespaces() error {
+	for _, ns := range splitPatterns(c.query.Get("namespaces")) {
+		if validNamespace(ns) && !c.caller.can(roleReader, ns) {
+			return errForbidden.quotef("this API key may not read %s; remove it from namespaces", ns)
+		}
+	}
+	return nil
 }
 
 // streamStart returns the position after which a stream starts, from Last-Event-ID or ?since. resume
@@ -312,8 +321,7 @@ func (es *eventStream) run(changed subscription) error {
 		more := false
 		isAuthorized := false
 		err := c.viewAuthorized(func(v *view) (err error) {
-			// The filter would skip the events of a lost layer, and the client would never know.
-			if isAuthorized = !slices.ContainsFunc(es.layers, c.cannotRead); isAuthorized {
+			if isAuthorized = c.checkNamedNamespaces() == nil; isAuthorized {
 				chunk, more, err = es.next(v)
 			}
 			return err
@@ -354,8 +362,6 @@ func (es *eventStream) run(changed subscription) error {
 		}
 	}
 }
-
-func (c *request) cannotRead(ns string) bool { return !c.caller.can(roleReader, ns) }
 
 // send writes and flushes a chunk of the stream. Every chunk, even a keep-alive, counts as a read of
 // the stream's namespace. A stream of all namespaces reads only those whose events it sends.

@@ -525,6 +525,18 @@ func TestAuditLogVisibility(t *testing.T) {
 			t.Errorf("stream for %s: got %q, want %q", tc.key, got, tc.want)
 		}
 	}
+
+	// Only a stream refuses an unreadable namespace, and only one that it names.
+	const stream = "text/event-stream"
+	for _, tc := range []struct {
+		namespaces, accept string
+		want               int
+	}{{"a,c", stream, 403}, {"a,c*", stream, 200}, {"a,b-missing", stream, 200}, {"a,c", "application/json", 200}} {
+		resp := serveGet(t, s, "/api/v1/audit?stale&since=0&namespaces="+tc.namespaces, "X-API-Key", scoped, "Accept", tc.accept)
+		if resp.status != tc.want {
+			t.Errorf("%s as %s: got status %d, want %d", tc.namespaces, tc.accept, resp.status, tc.want)
+		}
+	}
 }
 
 // TestStreamInitialID checks that a client that disconnects before the first event can resume from
