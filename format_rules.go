@@ -92,14 +92,15 @@ func (set *ruleSet) describeRule(key, text string) string {
 
 // The notations that people try for a range. A bound may have digit separators or a unit.
 const (
-	looseBound     = `([-+]?[0-9][0-9_]*(?:,[0-9]{3})*(?:\.[0-9]+)?)([a-z%]{0,3}?)`
-	looseSeparator = `(?:[-–—~:;,…]|\.{2,}[=<]?|to|and)`
+	looseBound     = `([-+]?(?:[0-9][0-9_]*(?:,[0-9]{3})*(?:\.[0-9]+)?|\.[0-9]+))([a-z%]{0,3}?)`
+	looseSeparator = `(?:[-−–—~:;,…]|\.{2,}[=<]?|to|and)`
 )
 
 var (
 	looseRange = regexp.MustCompile(`(?i)^(?:between|from|range)? *[\[({]? *` +
 		looseBound + ` *` + looseSeparator + ` *` + looseBound + ` *[\])}]?$`)
-	openRange = regexp.MustCompile(`^(?:[<>≤≥]=? *-?[0-9][0-9.]*(?:[ ,&]*[<>≤≥]=? *-?[0-9][0-9.]*)?|-?[0-9]+(?:\.[0-9]+)?\.{2,}|\.{2,}-?[0-9][0-9.]*)$`)
+	// openRange matches a comparison, as in >0s or 1<=x<=9, and a range that lacks a bound.
+	openRange = regexp.MustCompile(`^(?:(?:[<>≤≥]=?|=[<>]) *-?\.?[0-9].*|-?[0-9][0-9.]* *[<>≤≥].*|-?[0-9]+(?:\.[0-9]+)?(?:\.{2,}|-)|\.{2,}-?[0-9][0-9.]*)$`)
 	// rangeFragment matches the start of a range anywhere, as in 1..max or 1..5|none.
 	rangeFragment = regexp.MustCompile(`[0-9] *\.\.`)
 	// digitClass matches a character class that means what it appears to mean.
@@ -128,6 +129,9 @@ func rangeHint(text string) string {
 		return "for a range, give numbers without units, as in 1..100"
 	}
 	fixed := strings.NewReplacer("+", "", "_", "", ",", "").Replace(m[1] + ".." + m[3])
+	if !rangePattern.MatchString(fixed) {
+		return "for a range, give two decimal numbers and nothing else, as in 1..100"
+	}
 	if _, err := parseRule(fixed); err != nil {
 		return "for a range, put the lower bound first, as in 1..100"
 	}
