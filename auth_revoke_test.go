@@ -204,7 +204,7 @@ func TestRemovedNodeServesNothing(t *testing.T) {
 	defer events.close()
 	watches := startWatches(t, told, "app", adminKey)
 	s := newShell(t, adminKey, leader)
-	s.mustRun("node", "rm", told.id)
+	s.wantExit(0, "", "node rm "+told.id)
 	watches.expect(http.StatusServiceUnavailable)
 	wantRefusals(told)
 	if event, err := events.next(); err == nil {

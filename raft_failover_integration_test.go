@@ -160,7 +160,7 @@ func TestRemovalEndsForwardedWrite(t *testing.T) {
 		}
 		return nil
 	})
-	newShell(t, adminKey, leader).mustRun("node", "rm", removed.id)
+	newShell(t, adminKey, leader).wantExit(0, "", "node rm "+removed.id)
 	resp, err := write.response()
 	if err != nil || resp.status != http.StatusOK || resp.header.Get("Confman-Revision") != fmt.Sprint(committed.Revision) {
 		t.Errorf("got %v, %v; want 200 at revision %d", resp, err, committed.Revision)

@@ -1575,7 +1575,7 @@ func TestRemovalWhileStopped(t *testing.T) {
 	c := startCluster(t, 3, stableLeader)
 	leader, followers := c.roles()
 	followers[0].stop()
-	newShell(t, adminKey, leader).mustRun("node", "rm", followers[0].id)
+	newShell(t, adminKey, leader).wantExit(0, "", "node rm "+followers[0].id)
 	followers[0].start()
 	followers[0].waitForStatus(t, http.StatusServiceUnavailable, "removed")
 	awaitAccess(t, adminKey, http.StatusServiceUnavailable, followers[0])

@@ -299,7 +299,7 @@ func TestGrowSingleNode(t *testing.T) {
 	}
 
 	// A removed node is not missing, although every file still lists it.
-	operator.mustRun("node", "rm", three.id)
+	operator.wantExit(0, "", "node rm "+three.id)
 	three.stop()
 	eventually(t, waitTimeout, func() error {
 		for _, n := range []*node{one, two} {
@@ -348,7 +348,7 @@ func TestNodeCommand(t *testing.T) {
 	s.waitForStatusOutput(0, `^`+followers[1].id+` .* leader `)
 
 	fourth.kill()
-	mustContain(t, s.mustRun("node", "rm", "node4", "-m", "retired"), "node4 was removed")
+	mustContain(t, s.wantExit(0, "", "node rm node4 -m retired", "Cluster.Nodes"), "node4 was removed")
 	leader.waitForMembers(t, "node1", "node2", "node3")
 	if log := s.mustRun("log"); !strings.Contains(log, "retired") {
 		t.Errorf("the audit log lacks the comment:\n%s", log)
