@@ -97,6 +97,23 @@ func TestTakeoverWithSecrets(t *testing.T) {
 	checkNoPlaintext(t, cacheDirIn(p.dir))
 }
 
+// TestTakeoverWithoutPrivateKey checks that a copy which cannot be encrypted stays out of the cache if
+// it may hold secrets, and that only its owner can read it.
+func TestTakeoverWithoutPrivateKey(t *testing.T) {
+	p := newProject(t, "takeover-keyless", map[string]string{"PASSWORD": "hunter2"})
+	p.install(0, 0o640)
+	edited := text(t, p.path) + ownEnvFile
+	p.writeText(".env", edited)
+	p.mustRun("rm", p.ns, "PASSWORD")
+	removeAll(t, filepath.Join(p.dir, "age.key"))
+
+	saved, _ := p.install(0, 0o640)
+	if info, err := os.Stat(saved); err != nil || info.Mode() != 0o600 || text(t, saved) != edited {
+		t.Errorf("the copy %q: got %v, %v; want mode 0600 and %q", saved, info, err, edited)
+	}
+	checkNoPlaintext(t, cacheDirIn(p.dir))
+}
+
 // TestTakeoverBeforeSecrets checks that an inherited mode is no choice, even once the file is run's own.
 func TestTakeoverBeforeSecrets(t *testing.T) {
 	p := newProject(t, "takeover-later", nil)
