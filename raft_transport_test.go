@@ -351,7 +351,7 @@ func TestVotesAfterRestart(t *testing.T) {
 		t.Errorf("to a node that has not reported its term: got %v, want a refusal", err)
 	}
 	status := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `{"knows":[%q]}`, opPropose)
+		fmt.Fprint(w, `{}`)
 	}))
 	defer status.Close()
 	n.network.rpcTransport.Store(&http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

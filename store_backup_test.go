@@ -750,6 +750,22 @@ func salvagedRevision(t *testing.T, dir string) (revision uint64, complete bool)
 	return h.revision, complete
 }
 
+// TestSalvageBeforeUpgrade checks the backup of a store that no leader of this version has raised to
+// its format. The sample has the record of a group, which a backup omits.
+func TestSalvageBeforeUpgrade(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	extractSample(t, "5-single", c.dir, true)
+	restored := c.nodes[0].salvageAndRestore(t, filepath.Join(t.TempDir(), "last.backup"))
+	if got := restored.get(t, "web", "GREETING").Value; got != "hello" {
+		t.Errorf("got %q, want hello", got)
+	}
+	restored.put(t, "web", "GREETING", "restored")
+	if e := restored.lastEvent(t, "web"); e.Salt == "" {
+		t.Errorf("got %s, want a salt", e.raw)
+	}
+}
+
 // TestSalvageMode checks that only its owner can read a salvaged backup, also if it replaces another.
 func TestSalvageMode(t *testing.T) {
 	t.Parallel()

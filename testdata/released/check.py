@@ -151,6 +151,12 @@ def check_commands(user: User, expected: JSON, store_format: int) -> Iterator[st
         yield from user.expect(f"approve {current} -y", code=1, key_file="ana.key")
         yield from user.expect(f"approve {current} -y", key_file="bo.key")
         yield from user.expect("get shop-production TOKEN", "proposed-password")
+    if store_format >= 7:
+        # The configuration file still lists this API key, which is revoked.
+        yield from user.expect("get shop DB_POOL", "", code=1, key_file="leaver.key")
+        # A reference in a string, and one in a value of type text.
+        command = "run -once templates -- printenv URL LITERAL"
+        yield from user.expect(command, "https://example.com/\n${SITE}")
 
 
 def check_data(binary: Path, directory: Path, expected: JSON, store_format: int) -> Iterator[str]:
