@@ -119,7 +119,7 @@ func (f namespaceFile) resolveDocument(existing map[string]typedValue) (map[stri
 		if v, isListed := values[name]; isListed {
 			switch {
 			case v == old:
-			case isEncrypted(old.Value):
+			case isEncrypted(old.Value), v.Type == "string" && old.Type == typeText:
 				v.Type = old.Type
 			case maps.Equal(f.exported(key, old), map[string]typedValue{name: v}):
 				v = old

@@ -486,7 +486,8 @@ func (x *expander) noteUnexpanded(v layerValue) {
 		isLeft[name] = x.has(name)
 	}
 	for _, part := range v.storedParts() {
-		if slices.ContainsFunc(referredNames(part.Value), func(name string) bool { return isLeft[name] }) {
+		refers := slices.ContainsFunc(referredNames(part.Value), func(name string) bool { return isLeft[name] })
+		if refers && part.Type != typeText {
 			x.notes = append(x.notes, fmt.Sprintf(noteNotString, truncate(part.key, 100)))
 		}
 	}
