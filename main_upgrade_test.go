@@ -1,0 +1,236 @@
+//go:build integration
+
+// Tests of upgrades from earlier releases, and of stepping back. They need the git history.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// TestRollingUpgradeAndRollback checks that nodes of the latest release and of this version work
+// together and accept the CLI's writes, whichever of them is the leader.
+func TestRollingUpgradeAndRollback(t *testing.T) {
+	t.Parallel()
+	previous := releaseBinary(t, latestRelease)
+	c := newCluster(t, 3, fastElections, withAPIKey("cm_first", "leaver", "admin"), withAPIKey("cm_second", "leaver", "admin"))
+	c.startWith(previous)
+	for _, exe := range []string{"", previous} {
+		for i, n := range c.nodes {
+			n.stop()
+			waitForLeader(t, c.live()).put(t, "app", n.id, "while it is down"+exe)
+			n.exe = exe
+			n.start()
+			c.waitReady()
+			if exe == "" && i == 0 { // nodes of either version honor the revocation of a file's API key
+				c.leader().moveLeader(t, n)
+				c.leader()
+				newShell(t, adminKey, n).wantExit(0, "", "key rm leaver", "node2, node3")
+			}
+			awaitAccess(t, "cm_first", http.StatusUnauthorized, c.nodes...)
+			awaitAccess(t, "cm_second", http.StatusUnauthorized, c.nodes...)
+			for _, through := range c.nodes {
+				newShell(t, adminKey, through).mustRun("set", "app", through.id+"="+n.id+exe)
+				if got := through.get(t, "app", through.id).Value; got != n.id+exe {
+					t.Errorf("set through %s: got %q, want %q", through.id, got, n.id+exe)
+				}
+			}
+			c.converge()
+		}
+	}
+	c.verifyAuditLogs()
+}
+
+// TestUpgradeKeepsRollout replaces the nodes of a release one by one while a rollout is open, and
+// then goes back during another. Old and new supervisors share the group. The cluster has no salts
+// at first, and must have them from the upgrade on.
+func TestUpgradeKeepsRollout(t *testing.T) {
+	t.Parallel()
+	old := releaseBinary(t, latestRelease)
+	c := newCluster(t, 3, stableLeader)
+	c.startWith(releaseBinary(t, unsaltedRelease))
+	c.leader().put(t, "first", "k", "v")
+	c.stop()
+	c.startWith(old)
+	pins, stderr := redactPINs(t, c.leader(), "before")
+	if want := []string{"1111", "2222", "3333", "4444"}; !slices.Equal(pins, want) {
+		t.Errorf("without salts: recovered %q, want %q", pins, want)
+	}
+	mustContain(t, oneLine.Replace(stderr), "no salt")
+
+	g := (&appGroup{t: t, c: c, mode: "restart", exe: old}).start("app")
+	g.exe = ""
+	g.addHost()
+	g.waitFor(rolloutComplete)
+	replaceNodes := func(exe string) {
+		for _, n := range c.nodes {
+			n.stop()
+			n.exe = exe
+			n.start()
+			c.waitReady()
+		}
+	}
+
+	release := g.linger(g.instances...)
+	g.set("2")
+	g.passOne()
+	replaceNodes("")
+	release()
+	g.wantSettled("2")
+
+	for i, exe := range []string{old, ""} {
+		wantUnguessable(t, c.leader(), []string{"upgraded", "stepped-back"}[i])
+		g.forgetNotes()
+		release = g.create("hold")
+		g.set("sick")
+		g.waitFor(rolloutPaused)
+		replaceNodes(exe)
+		release()
+		g.wantSettled("2")
+		g.wantExposed("sick", 1)
+	}
+	c.verifyAuditLogs()
+}
+
+// TestNodeIsAddedDuringUpgrade checks that a leader of either version adds a node of the other.
+func TestNodeIsAddedDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	previous := releaseBinary(t, latestRelease)
+	for leaderExe, joinerExe := range map[string]string{previous: "", "": previous} {
+		c := newCluster(t, 3, stableLeader)
+		c.startWith(leaderExe)
+		leader := c.leader()
+		leader.put(t, "app", "k", "v")
+		joiner := c.startJoiningNode("node4", leader)
+		joiner.stop()
+		joiner.exe = joinerExe
+		joiner.start()
+		joiner.waitForStatus(t, http.StatusServiceUnavailable, "confman node add")
+		leader.addMember(t, joiner, "")
+		c.verifyAuditLogs()
+		c.stop()
+	}
+}
+
+// TestChangelogFindsData runs the changelog's commands with the release that they are written for.
+func TestChangelogFindsData(t *testing.T) {
+	t.Parallel()
+	requireTool(t, "jq")
+	old := releaseBinary(t, unsaltedRelease)
+	c := newCluster(t, 1, withAPIKey("cm_first", "twice", "reader"), withAPIKey("cm_second", "twice", "reader"))
+	c.startWith(old)
+	n := c.nodes[0]
+	s := newShell(t, adminKey, n)
+	bash := func(script string) string {
+		t.Helper()
+		var stderr strings.Builder
+		cmd := s.command()
+		cmd.Path, cmd.Args, cmd.Stderr = "/bin/bash", []string{"bash", "-ec", script}, &stderr
+		cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(old)+":"+os.Getenv("PATH"))
+		out, err := cmd.Output()
+		if err != nil {
+			t.Errorf("%s: %v: %s", script, err, &stderr)
+		}
+		return strings.TrimSpace(string(out))
+	}
+
+	bash(`for ns in gone back; do confman set $ns A=1; confman rm $ns -y; done
+		confman set back A=1; confman set back A=2; confman redact back A -y
+		confman set web AGE_RECIPIENTS="$(confman -keygen age)" DB_POOL=1 DEBUG=True CACHE=true 'URL=${HOST}'
+		printf 'x${HOST}' | confman set web -secret TOKEN
+		confman key add ci`)
+	n.patch(t, "web", `{"db/pool":2,"LARGE":"`+strings.Repeat("é", 2049)+`"}`)
+	for i := range 120 { // more than a page of the log
+		n.put(t, "busy", "k", fmt.Sprint(i))
+	}
+	n.stop()
+	c.configure(withAPIKey("cm_third", "ci", "reader"))
+	c.start()
+
+	changelog := openGuide(t, "CHANGELOG.md", "NAMESPACE", "web")
+	for command, want := range map[string]string{
+		"namespace.delete": "gone",
+		"-map -show":       "TOKEN\nURL",
+		"true|false":       "web DEBUG",
+		"audit.redact":     "back A",
+		"key -json":        "ci",
+		"ascii_upcase":     "web DB_POOL",
+		"utf8bytelength":   "web LARGE",
+	} {
+		if got := bash(changelog.snippet(command)); got != want {
+			t.Errorf("%s: got %q, want %q", command, got, want)
+		}
+	}
+	mustContain(t, bash(changelog.snippet("search '${'")), "URL")
+}
+
+// latestRelease is the release that must be able to share a cluster with this version.
+const latestRelease = "3e0afbd9"
+
+// unsaltedRelease is the last release whose new clusters had no salts.
+const unsaltedRelease = "c190e26f"
+
+// startWith starts every node with the binary of a release.
+func (c *cluster) startWith(exe string) {
+	for _, n := range c.nodes {
+		n.exe = exe
+	}
+	c.start()
+}
+
+// staticBuildMu lets one static build run at a time. Concurrent go commands would each compile the
+// standard library and the dependencies, because the build cache holds only finished results.
+var staticBuildMu sync.Mutex
+
+// buildStatic builds the program in dir without cgo, as for a release.
+func buildStatic(dir, exe string, flags ...string) error {
+	staticBuildMu.Lock()
+	defer staticBuildMu.Unlock()
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-o", exe)
+	cmd.Args = append(cmd.Args, flags...)
+	cmd.Dir = dir
+	cmd.Env = append(developerEnv, "CGO_ENABLED=0", "GOGC=400")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("go build: %w: %s", err, out)
+	}
+	return nil
+}
+
+// releaseBuilds maps a commit to the function that builds it once.
+var releaseBuilds sync.Map
+
+// buildCommit is buildStatic for the source of a commit.
+func buildCommit(commit, exe string, flags ...string) error {
+	source := exe + ".src"
+	const script = `set -eo pipefail; mkdir $0; git archive $1 | tar -x -C $0`
+	if out, err := exec.Command("bash", "-c", script, source, commit).CombinedOutput(); err != nil {
+		return fmt.Errorf("prepare the source: %w: %s", err, out)
+	}
+	return buildStatic(source, exe, flags...)
+}
+
+// releaseBinary returns the path of a binary built from an earlier commit. The compiler does not
+// optimize it, which shortens the build. The flags are those of testdata/released/calls.py, so that
+// both use the same build cache entries.
+func releaseBinary(t *testing.T, commit string) string {
+	t.Helper()
+	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() (string, error) {
+		suite.Lock()
+		exe := filepath.Join(suite.TempDir(), "confman")
+		suite.Unlock()
+		return exe, buildCommit(commit, exe, "-gcflags=-N -l -dwarf=false", "-ldflags=-w")
+	}))
+	exe, err := build.(func() (string, error))()
+	if err != nil {
+		t.Fatalf("release %s: %v", commit, err)
+	}
+	return exe
+}
