@@ -81,7 +81,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   // Until the user has chosen, Secret follows the input.
   let isSecretChosen = initial.isSecret || initial.value !== (original?.value ?? '')
 
-  const types = new Set(['string', 'number', 'bool', 'json', initial.type])
+  const types = new Set(['string', 'number', 'bool', 'json', 'text', initial.type])
   const type = h('select', {'aria-label': 'Type', onchange: () => { drawControl(); update() }},
     [...types].map(name => h('option', {value: name}, typeName(name))))
   type.value = initial.type
@@ -113,7 +113,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   function drawControl(wantsText) {
     const value = control?.value ?? initial.value
     const fitted = !wantsText && !secret.checked && fittedControl({value, type: type.value}, rules, update)
-    const isFile = value.includes('\n') || !['string', 'number', 'bool'].includes(type.value)
+    const isFile = value.includes('\n') || !['string', 'text', 'number', 'bool'].includes(type.value)
     isFitted = !!fitted
     control = fitted || textControl(value, isFile, onTyping)
     control.input.dataset.autofocus = ''

@@ -5,7 +5,8 @@ export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is
 export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
 export const mono = text => h('span.mono', text)
 export const isBooleanText = value => value === 'true' || value === 'false'
-export const typeName = type => ({__proto__: null, string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
+export const typeName = type =>
+  ({__proto__: null, string: 'text', text: 'literal text', bool: 'boolean', json: 'JSON'}[type] || type)
 export const shortDate = date => date.toLocaleDateString('en', {day: 'numeric', month: 'short'})
 export const longDate = timestamp => new Date(timestamp).toLocaleDateString('en', {dateStyle: 'medium'})
 export const clockTime = date => date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})
