@@ -241,7 +241,7 @@ func rounds(short, long int) int {
 
 // slowRounds is rounds for an expensive test. Without the integration tag, or under the race detector,
 // it plays a tenth of usual, and with -short a hundredth. .ci/run finds the tests that call it, and
-// plays all their rounds once.
+// plays all their rounds in its stage long.
 func slowRounds(usual, long int) int {
 	switch {
 	case testing.Short():

@@ -29,17 +29,33 @@ func ciDefinitions(t *testing.T) string {
 	return definitions
 }
 
-// TestCISelectsTests checks that .ci/run runs every test that the default suite omits, shortens or
-// skips, and a slow test only once.
+// ciSelection returns the tests that a stage of .ci/run runs. stubs overrides functions of the script.
+func ciSelection(t *testing.T, stage, stubs string) *regexp.Regexp {
+	t.Helper()
+	stubs += `install_tools() { :; }; build_all_platforms() { :; }; section() { :; }; report_times() { :; }
+		go_test() { echo "${@: -1}"; }; `
+	return regexp.MustCompile(runOrFail(t, "bash", "-c", ciDefinitions(t)+stubs+"main "+stage, ".ci/run"))
+}
+
+// TestCISelectsConditions checks that the default run has TestRolloutConditions only if its files
+// differ from those of the current release.
+func TestCISelectsConditions(t *testing.T) {
+	t.Parallel()
+	for status, want := range map[int]bool{0: false, 1: true} {
+		git := fmt.Sprintf(`git() { [ "$*" != "diff --quiet %s -- rollout.go rollout_record.go" ] || return %d; }; `, latestRelease, status)
+		for stage, want := range map[string]bool{"integration": want, "long": !want} {
+			if got := ciSelection(t, stage, git).MatchString("TestRolloutConditions"); got != want {
+				t.Errorf("if git diff exits with %d: got %t in the stage %s", status, got, stage)
+			}
+		}
+	}
+}
+
+// TestCISelectsTests checks that some stage of .ci/run runs every test that the default suite omits,
+// shortens or skips, and a slow test only once.
 func TestCISelectsTests(t *testing.T) {
 	t.Parallel()
-	selection := func(stage string) *regexp.Regexp {
-		const stubs = `install_tools() { :; }; section() { :; }; go_test() { echo "${@: -1}"; }; `
-		pattern := runOrFail(t, "bash", "-c", ciDefinitions(t)+stubs+"main "+stage, ".ci/run")
-		return regexp.MustCompile(pattern)
-	}
-	race := selection("race")
-	integration := selection("integration")
+	race, integration, long := ciSelection(t, "race", ""), ciSelection(t, "integration", ""), ciSelection(t, "long", "")
 	for _, name := range []string{"TestFailover", "TestRunRolling", "TestFaults"} {
 		if !race.MatchString(name) {
 			t.Errorf("%s does not run in the stage race", name)
@@ -53,7 +69,7 @@ func TestCISelectsTests(t *testing.T) {
 		for name, uses := range identifiersByFunction(t, source) {
 			skipsRace := uses["sequentialTest"] || uses["raceEnabled"]
 			inRace := race.MatchString(name) && !skipsRace
-			inIntegration := integration.MatchString(name)
+			inIntegration, inLong := integration.MatchString(name), long.MatchString(name)
 			switch {
 			case !strings.HasPrefix(name, "Test"):
 				for _, helper := range []string{"slowTest", "slowRounds", "sequentialTest"} {
@@ -61,14 +77,12 @@ func TestCISelectsTests(t *testing.T) {
 						t.Errorf("%s: call %s in the test itself, where .ci/run finds it", name, helper)
 					}
 				}
-			case needsTag || uses["slowRounds"]:
-				if !inIntegration {
-					t.Errorf("%s does not run in the stage integration", name)
-				}
-			case uses["slowTest"]:
-				if inRace == inIntegration {
-					t.Errorf("%s: got race %t and integration %t, want exactly one", name, inRace, inIntegration)
-				}
+			case uses["slowRounds"] && !inLong:
+				t.Errorf("%s does not play all its rounds in the stage long", name)
+			case needsTag && !inIntegration && !inLong:
+				t.Errorf("%s runs in neither the stage integration nor long", name)
+			case !needsTag && uses["slowTest"] && (inRace && inIntegration || !inRace && !inIntegration && !inLong):
+				t.Errorf("%s: got race %t, integration %t and long %t; want it to run, and once by default", name, inRace, inIntegration, inLong)
 			}
 		}
 	}
@@ -100,15 +114,16 @@ func identifiersByFunction(t *testing.T, source string) map[string]map[string]bo
 	return uses
 }
 
-// TestCIRun checks that .ci/run runs every stage once by default, and fails if any of them fails,
+// TestCIRun checks that .ci/run runs every stage but long once by default, and fails if any of them fails,
 // also in the background. Stubs replace the work.
 func TestCIRun(t *testing.T) {
 	t.Parallel()
 	definitions := ciDefinitions(t)
-	steps := append(found(definitions, `(?m)^(stage_\w+)\(\)`), "build_release")
+	all := append(found(definitions, `(?m)^(stage_\w+)\(\)`), "build_release")
+	steps := withoutStrings(all, []string{"stage_long"})
 	run := func(overrides string, stages ...string) (finished []string, err error) {
 		stubs := "install_tools() { :; }\n"
-		for _, step := range steps {
+		for _, step := range all {
 			stubs += fmt.Sprintf("%s() { echo finished %[1]s; }\n", step)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -133,8 +148,8 @@ func TestCIRun(t *testing.T) {
 	if want := slices.Sorted(slices.Values(steps)); err != nil || !slices.Equal(got, want) {
 		t.Errorf("by default: got %v, %v; want %v", got, err, want)
 	}
-	got, err = run("", "bench", "lint")
-	if want := []string{"stage_bench", "stage_lint"}; err != nil || !slices.Equal(got, want) {
+	got, err = run("", "long", "lint")
+	if want := []string{"stage_long", "stage_lint"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("with two stages: got %v, %v; want %v", got, err, want)
 	}
 	if got, err := run("", "test", "unknown"); err == nil || len(got) > 0 {
@@ -159,6 +174,26 @@ func TestCIRun(t *testing.T) {
 		stage_race() { until [ -e "$tools/busy" ]; do sleep 0.1; done; false; }`)
 	if err == nil || !slices.Contains(got, "gofmt") {
 		t.Errorf("with a failure during lint: got %v, %v; want a failure and the output of gofmt", got, err)
+	}
+}
+
+// TestCIReportsTimes checks that even a failed run lists the stages that it has finished, and the ten
+// slowest tests.
+func TestCIReportsTimes(t *testing.T) {
+	t.Parallel()
+	const stubs = `gotestsum() { for s in $(seq 5 16); do
+			echo '{"Action":"pass","Package":"p","Test":"Test'$s'","Elapsed":'$s'.25}'
+		done >"$6"; echo '{"Action":"pass","Package":"p","Elapsed":99}' >>"$6"; }
+		touch "$tools/path/gotestsum"
+		stage_race() { SECONDS=$((SECONDS + 600)); go_test; }
+		stage_bench() { false; }
+		main race bench`
+	out, err := exec.Command("bash", "-c", ciDefinitions(t)+stubs, ".ci/run").CombinedOutput()
+	stages := regexp.MustCompile(`(?m)^ *1\dm\d\ds +race$`).FindAll(out, -1)
+	slowest := strings.Join(regexp.MustCompile(`Test\d+ \(race\)`).FindAllString(string(out), -1), " ")
+	isTopTen := strings.HasPrefix(slowest, "Test16 ") && strings.HasSuffix(slowest, " Test7 (race)")
+	if err == nil || len(stages) != 1 || !isTopTen {
+		t.Errorf("got %v, %s; want a failure, the time of race, and the tests from 16 down to 7", err, out)
 	}
 }
 

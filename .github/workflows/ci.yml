@@ -1,5 +1,5 @@
 # Runs the stages of .ci/run as parallel jobs, on pushes and pull requests, and before a release.
-# Except for a release, it also runs the default tests on macOS.
+# Only a release runs the stage long. Otherwise, it also runs the default tests on macOS.
 name: ci
 on:
   push:
@@ -18,7 +18,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [test, lint, race, release, integration, compatibility, bench]
+        stage: [test, lint, race, release, integration, compatibility, bench, long]
+        exclude:
+          - stage: ${{ github.ref_type != 'tag' && 'long' || 'none' }}
     # The script needs root on Debian. Its tests create namespaces, cgroups and loop devices.
     container:
       image: golang:1.27-bookworm
