@@ -33,7 +33,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			if exe == "" && i == 0 { // nodes of either version honor the revocation of a file's API key
 				c.leader().moveLeader(t, n)
 				c.leader()
-				newShell(t, adminKey, n).wantExit(0, "", "key rm leaver", "node2, node3")
+				newShell(t, adminKey, n).wantExit(0, "", "key rm leaver", "every node")
 			}
 			awaitAccess(t, "cm_first", http.StatusUnauthorized, c.nodes...)
 			awaitAccess(t, "cm_second", http.StatusUnauthorized, c.nodes...)
@@ -169,7 +169,7 @@ func TestChangelogFindsData(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", command, got, want)
 		}
 	}
-	mustContain(t, bash(changelog.snippet("search '${'")), "URL")
+	mustContain(t, oneLine.Replace(bash(changelog.snippet("search '${'"))), "URL")
 }
 
 // latestRelease is the release that must be able to share a cluster with this version.
