@@ -32,8 +32,10 @@ func ciDefinitions(t *testing.T) string {
 // ciSelection returns the tests that a stage of .ci/run runs. stubs overrides functions of the script.
 func ciSelection(t *testing.T, stage, stubs string) *regexp.Regexp {
 	t.Helper()
-	stubs += `install_tools() { :; }; build_all_platforms() { :; }; section() { :; }; report_times() { :; }
-		go_test() { echo "${@: -1}"; }; `
+	for _, function := range strings.Fields("install_tools run_other_race_tests build_all_platforms run_benchmarks section report_times") {
+		stubs += function + "() { :; }; "
+	}
+	stubs += `go_test() { echo "${@: -1}"; }; `
 	return regexp.MustCompile(runOrFail(t, "bash", "-c", ciDefinitions(t)+stubs+"main "+stage, ".ci/run"))
 }
 
@@ -59,6 +61,13 @@ func TestCISelectsTests(t *testing.T) {
 	for _, name := range []string{"TestFailover", "TestRunRolling", "TestFaults"} {
 		if !race.MatchString(name) {
 			t.Errorf("%s does not run in the stage race", name)
+		}
+	}
+
+	known := found(sources(t, true), `func (Test\w+)`)
+	for _, name := range found(text(t, ".ci/run"), `\b(Test[A-Z]\w+)`) {
+		if !slices.Contains(known, name) {
+			t.Errorf("the script names %s, which does not exist", name)
 		}
 	}
 
@@ -186,8 +195,8 @@ func TestCIReportsTimes(t *testing.T) {
 		done >"$6"; echo '{"Action":"pass","Package":"p","Elapsed":99}' >>"$6"; }
 		touch "$tools/path/gotestsum"
 		stage_race() { SECONDS=$((SECONDS + 600)); go_test; }
-		stage_bench() { false; }
-		main race bench`
+		stage_lint() { false; }
+		main race lint`
 	out, err := exec.Command("bash", "-c", ciDefinitions(t)+stubs, ".ci/run").CombinedOutput()
 	stages := regexp.MustCompile(`(?m)^ *1\dm\d\ds +race$`).FindAll(out, -1)
 	slowest := strings.Join(regexp.MustCompile(`Test\d+ \(race\)`).FindAllString(string(out), -1), " ")

@@ -14,11 +14,11 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 70
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        stage: [test, lint, race, release, integration, compatibility, bench, long]
+        stage: [test, lint, race, release, integration, compatibility, long]
         exclude:
           - stage: ${{ github.ref_type != 'tag' && 'long' || 'none' }}
     # The script needs root on Debian. Its tests create namespaces, cgroups and loop devices.
