@@ -929,6 +929,15 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"BYPASS=cache", "TOKENIZER=bpe", "MONKEY=tulpe", "PUBLIC_KEY=tulpe", "NEXT_PUBLIC_MAPS_API_KEY=tulpe",
 		"GREETING=tulpe", "=tulpe")
 
+	// The last word may describe a credential, but one that identifies its owner does not.
+	add(false, "TOKEN_STORE=redis", "tokenStorage=cookie", "SECRET_MANAGER_PROJECT=acme-prod", "SECRETS_MANAGER=vault",
+		"secret/namespace=shop", "PASSWORD_HASHER=argon2", "PASSWORD_HASHERS=argon2,bcrypt", "TOKEN_DRIVER=jwt",
+		"TOKEN_EXPIRES_IN=2 hrs", "PASSWORD_RESET_FROM=noreply@example.com", "PASSWORD_RESET_EMAIL=help@example.com",
+		"PASSWORD_RESET_REPLY_TO=help@example.com", `A={"tokenStore":"redis"}`)
+	add(true, "DB_PASSWORD_PROD=hunter2", "PASSWORD_USER=tulpe", "PASSWORD_EMAIL=tulpe", "PASSWORD_MANAGER=tulpe",
+		"PRIVATE_KEY_SENDER=tulpe", "STORE_PASSWORD=tulpe", "PROJECT_TOKEN=tulpe", "PASSWORD_KEYSTORE=tulpe",
+		"PASSWORD=p@ssw0rd.com", "TOKEN_STORE=redis://:tulpe@db", "TOKEN_SOURCE={github-token}")
+
 	// A key is a credential if its value looks random, unless it is public or only identifies something.
 	add(true, "Jwt/Key=a sentence that signs tokens", "JWT_KEY=tulpe", "APP_KEY=mK2vX8qLr5tZn0wY", "maps/key2=5e8d1c7f0a2b4963",
 		"Session:Key=3c9f1f8e-6a0d-4a55-9c8e-2b7f4d1e0a6b", `A={"appKey":"mK2vX8qLr5tZn0wY"}`)

@@ -29,7 +29,8 @@ export const lookupKeyName = [
   /_(PUB|PUBLISHABLE|ANON|SITE|HOST|PUSHER_APP|CACHE|PARTITION|ROUTING|IDEMPOTENCY|OBJECT|PROJECT)_KEY/,
 ]
 
-// Names that describe a credential instead of holding one.
+// Names that describe a credential instead of holding one. A word that commonly identifies the
+// credential's owner, as in PASSWORD_PROD, PASSWORD_USER or PASSWORD_EMAIL, does not belong here.
 export const descriptiveName = [
   /_(PUBLIC|MAX|MIN)_|_PROXY_PASS$/,
   // References to Kubernetes Secrets.
@@ -40,6 +41,12 @@ export const descriptiveName = [
   /_(TYPE|MODE|METHOD|FORMAT|ALGO|ALGORITHM|POLICY|PATTERN|REGEX|VALIDATOR|BACKEND|PROVIDER)S?$/,
   /_(ISSUER|AUDIENCE|SCOPE|HEADER|PREFIX|FIELD|PARAM|VERSION|ENABLED|DISABLED|REQUIRED)S?$/,
   /_(TEXT|LABEL|TITLE|SUBJECT|MESSAGE|HINT|PROMPT|PLACEHOLDER|TEMPLATE|ERROR)S?$/,
+  // Where a credential is kept, what processes it, and how long it lasts.
+  /_(STORE|STORAGE|LOCATION|SOURCE|PROJECT|NAMESPACE|BUCKET|TABLE|MOUNT|SECRETS?_MANAGER)S?$/,
+  /_(HASHER|ENCODER|ENCODING|GENERATOR|DRIVER|ENGINE|ADAPTER|HANDLER|CLASS|STRATEGY|SCHEME|KIND)S?$/,
+  /_(EXPIRES_(IN|AT|AFTER)|DURATION|VALIDITY|WINDOW)$/,
+  // The addresses of a message about a credential.
+  /_(FROM|FROM_(ADDRESS|E?MAIL)|REPLY_TO|(RESET|RECOVERY)_(E?MAIL|SENDER|E?MAIL_SENDER))$/,
 ]
 
 // Values that are credentials, whatever their name.
