@@ -65,12 +65,21 @@ func isPasswordField(words, value string) bool {
 		return false
 	case matchesList("numericPassword", words+"="+value):
 		return true
-	case !isPassword && !matchesList("randomValue", value):
+	case !isPassword && !matchesList("randomValue", value), isTextForUsers(words, value):
 		return false
 	}
 
 	harmless := []string{"switchValue", "placeholder", "quantity", "otherValue"}
 	return !slices.ContainsFunc(harmless, func(list string) bool { return matchesList(list, value) })
+}
+
+// isTextForUsers reports whether a value is a sentence about a password, such as a prompt. Its form
+// alone would not distinguish it from a passphrase, so it needs two of three signs: a prompt's
+// name, closing punctuation, and the word for a password.
+func isTextForUsers(words, value string) bool {
+	isPrompt, isClosed := matchesList("promptName", words), matchesList("sentenceEnd", value)
+	hasTwoSigns := isPrompt && isClosed || (isPrompt || isClosed) && matchesList("passwordWord", value)
+	return hasTwoSigns && matchesList("sentence", value)
 }
 
 func isSuspectField(words, value string) bool {
@@ -86,16 +95,26 @@ func isSuspectField(words, value string) bool {
 // hasField reports whether text, such as JSON or a configuration file, contains a field that passes
 // a test. It needs no valid syntax.
 func hasField(text string, test func(words, value string) bool) bool {
-	const maxValue = 200 // keeps the scan linear
+	const maxValue = 200 // characters, as in the web UI; keeps the scan linear
 	for _, field := range patternLists["fieldName"]() {
 		for _, at := range field.FindAllStringSubmatchIndex(text, -1) {
-			name, rest := text[at[2]:at[3]], text[at[1]:min(at[1]+maxValue, len(text))]
+			name, rest := text[at[2]:at[3]], firstRunes(text[at[1]:], maxValue)
 			if test(nameWords(name), fieldValue(rest)) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// firstRunes returns the first n runes of text, or all of it if it is shorter.
+func firstRunes(text string, n int) string {
+	for i := range text {
+		if n--; n < 0 {
+			return text[:i]
+		}
+	}
+	return text
 }
 
 // fieldValue returns the value at the start of text, without its quotes.
@@ -138,6 +157,7 @@ func splitPatternLists(source string) map[string]func() []*regexp.Regexp {
 					continue
 				}
 				pattern, flags, _ := strings.CutLast(strings.TrimSuffix(literal, ","), "/")
+				flags = strings.ReplaceAll(flags, "u", "") // RE2 always matches Unicode
 				list = append(list, regexp.MustCompile("(?"+flags+":"+pattern+")"))
 			}
 			return list

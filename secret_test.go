@@ -964,6 +964,27 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"JWT_SECRET=-----BEGIN CERTIFICATE-----\nMIIB",
 		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
 
+	// A sentence in any script is a text for users if it has two of three signs: the word for a
+	// password, closing punctuation, and a prompt's name.
+	for _, sentence := range []string{"Forgot your password?", "Passwords do not match.", "Забыли пароль?",
+		"Введите пароль:", "Пароль должен содержать 8 символов.", "Ξεχάσατε τον κωδικό σας;", "هل نسيت كلمة المرور؟",
+		"שכחת את הסיסמה?", "पासवर्ड भूल गए?", "忘记密码？", "密码至少需要8个字符。", "パスワードをお忘れですか？",
+		"IDまたはパスワードが違います。", "비밀번호는 8자 이상입니다.", "ลืมรหัสผ่าน?", "Passwort vergessen?",
+		"Mot de passe oublié\u00a0?", "¿Olvidaste tu contraseña?", "Nie pamiętasz hasła?",
+		strings.Repeat("Это очень длинный текст. ", 6) + "Введите пароль."} {
+		add(false, "login/forgot_password="+sentence, "login/password="+sentence, `A={"password":"`+sentence+`"}`)
+	}
+	add(false, "login/forgot_password=დაგავიწყდათ პაროლი?", "errors/wrongPassword=Nenosiri si sahihi.",
+		"account/change_password=Passwort ändern", "login/forgot_password=忘记密码")
+	for _, password := range []string{"correct horse battery staple", "пароль123", "pässwörd!", "Passwort!", "Пароль 123",
+		"Mein Passwort1!", "мой секретный пароль", "密码", "我的密码123", "我的密码abc"} {
+		add(true, "DB_PASSWORD="+password, "login/forgot_password="+password)
+	}
+	add(true, "DB_PASSWORD=Correct horse battery staple.", "DB_PASSWORD=Who let the dogs out?",
+		"DB_PASSWORD=Мама мыла раму!", "DB_PASSWORD=床前明月光。", "DB_PASSWORD=Mein geheimes Passwort",
+		"DB_PASSWORD=パスワード", "RESET_PASSWORD=Correct horse battery staple",
+		"FORGOT_PASSWORD_SECRET=Correct horse battery staple.")
+
 	// Decided by the value.
 	add(true, "A=postgres://shop:tulpe@db/shop", "A=redis://:tulpe@db:6379", "A=shop:tulpe@tcp(db:3306)/shop",
 		"A=Server=db;Password=tulpe;", "A=host=db password='tulpe'",

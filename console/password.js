@@ -33,9 +33,13 @@ function isPasswordField(words, value) {
   const isPassword = matches('passwordName', words)
   if (!(isKey || isPassword) || matches('descriptiveName', words)) return false
   if (matches('numericPassword', `${words}=${value}`)) return true
-  return (isPassword || matches('randomValue', value)) &&
+  return (isPassword || matches('randomValue', value)) && !isTextForUsers(words, value) &&
     !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
 }
+
+const isTextForUsers = (words, value) =>
+  [matches('promptName', words), matches('sentenceEnd', value), matches('passwordWord', value)]
+    .filter(Boolean).length >= 2 && matches('sentence', value)
 
 const isSuspectField = (words, value) =>
   matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&

@@ -2,7 +2,8 @@
 //
 // The CLI parses this file, so keep to its layout: exported lists with one pattern or comment per
 // line. A pattern must be valid in both JavaScript and RE2, and must not backtrack badly on a large
-// value. Names are matched in uppercase with _ before each word, so smtpPass is _SMTP_PASS.
+// value. One that uses \p needs the flag u. Names are matched in uppercase with _ before each word,
+// so smtpPass is _SMTP_PASS.
 
 // Names of credentials.
 export const passwordName = [
@@ -141,8 +142,37 @@ export const otherValue = [
   /^(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY))/,
   // A field's value that was not parsed.
   /^[\[{|>&@-]$/,
-  // A text for users.
+  // An English text for users, even if it is not a well-formed sentence.
   /^([A-Za-z]+ )+[Pp]assword\b|^Password( |$)/,
+]
+
+// Sentences in any script. A passphrase can be one too, so a sentence is a text for users only if
+// two of passwordWord, sentenceEnd and promptName match as well.
+export const sentence = [
+  // Two or more words, the first with a capital or a caseless letter, which includes Georgian.
+  // A number may precede a word.
+  /^[¿¡]?[\p{Lu}\p{Lo}ა-ჰ][\p{L}\p{M}\p{Cf}\p{P}]*(\p{Zs}(\p{L}|[0-9]+(\p{Zs}\p{L}|\p{Lo}))[\p{L}\p{M}\p{Cf}\p{P}]*)+(\p{Zs}[?!:])?$/u,
+  // Four or more characters of a script without spaces: Thai, Lao, Burmese, Khmer, Japanese or
+  // Chinese. A number or an acronym may precede a character.
+  /^[A-Z]*[ก-ໝက-၏ក-៕ぁ-ー一-鿿]([ ,、，。？！]*([A-Z]+ ?|[0-9]+ ?)?[ก-ໝက-၏ក-៕ぁ-ー一-鿿]){3,}[.?!:。？！：…]*$/u,
+]
+
+// The word for a password, or its stem, in widely used languages.
+export const passwordWord = [
+  /passwor[dt]|kennw[oö]rt|wachtwoord|lösenord|passord|adgangskode|salasan|mots? de passe|contrase[nñ]|senha/iu,
+  /palavra-passe|parol[aă]|hasł[oa]|hesl[oa]|jelsz[oóa]|lozink|şifre|kata sandi|mật khẩu/iu,
+  /парол|лозинк|κωδικ[οό]|סיסמ|كلم[ةه] (ال)?(مرور|سر)|رمز عبور|گذرواژه|पासवर्ड|পাসওয়ার্ড|รหัสผ่าน/iu,
+  /密码|密碼|パスワード|비밀번호/u,
+]
+
+// Closing punctuation. The Greek question mark is a semicolon.
+export const sentenceEnd = [
+  /[.?!:…。？！：؟۔।።։။។]$|[ά-ώ];$/,
+]
+
+// Names of prompts, buttons and error messages.
+export const promptName = [
+  /_(FORGOT|FORGOTTEN|ENTER|CONFIRM|CHANGE|RESET|SHOW|HIDE|WRONG|INVALID|INCORRECT)(_YOUR)?_PASSWORD$/,
 ]
 
 // Text that looks randomly generated.
