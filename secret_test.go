@@ -981,7 +981,7 @@ func passwordEdgeCases() (cases []passwordCase) {
 		add(true, "DB_PASSWORD="+password, "login/forgot_password="+password)
 	}
 	add(true, "DB_PASSWORD=Correct horse battery staple.", "DB_PASSWORD=Who let the dogs out?",
-		"DB_PASSWORD=Мама мыла раму!", "DB_PASSWORD=床前明月光。", "DB_PASSWORD=Mein geheimes Passwort",
+		"DB_PASSWORD=Мама мыла раму!", "DB_PASSWORD=床前明月光。", "DB_PASSWORD=Mein geheimes Passwort", "DB_PASSWORD=Mein geheimes Passwort!",
 		"DB_PASSWORD=パスワード", "RESET_PASSWORD=Correct horse battery staple",
 		"FORGOT_PASSWORD_SECRET=Correct horse battery staple.")
 

@@ -165,9 +165,10 @@ export const passwordWord = [
   /密码|密碼|パスワード|비밀번호/u,
 ]
 
-// Closing punctuation. The Greek question mark is a semicolon.
+// Closing punctuation, except for the exclamation mark, with which many passwords end. The Greek
+// question mark is a semicolon.
 export const sentenceEnd = [
-  /[.?!:…。？！：؟۔।።։။។]$|[ά-ώ];$/,
+  /[.?:…。？：؟۔।።։။។]$|[ά-ώ];$/,
 ]
 
 // Names of prompts, buttons and error messages.
