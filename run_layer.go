@@ -344,7 +344,7 @@ type layerLimits map[string]allowlist
 type allowlist []string
 
 func (limits *layerLimits) register(f *flag.FlagSet) {
-	f.Func("allow", "take only these names, and no secrets, from a layer: `NS=A,B_*`; repeatable", limits.add)
+	f.Func("allow", "take only these names, and no secrets, from a layer: `NS=A,B_*`"+repeatableFlag, limits.add)
 }
 
 // add parses one use of the flag.
