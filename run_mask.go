@@ -117,7 +117,30 @@ func secretLines(secret string) (lines []string) {
 	return lines
 }
 
-var escapeHTMLInJSON = strings.NewReplacer("<", `\u003c`, ">", `\u003e`, "&", `\u0026`)
+// These add the escapes that a library writes in a JSON string, although JSON does not require them.
+var (
+	escapeForGo     = unicodeEscaper("<>&\u2028\u2029")
+	escapeForGson   = unicodeEscaper("<>&\u2028\u2029='")
+	escapeForDotnet = unicodeEscaper("<>&+'`\x7f", `\"`, `\u0022`) // it also escapes all but ASCII
+)
+
+// unicodeEscaper returns a replacer that writes chars as \u escapes, and makes further replacements.
+func unicodeEscaper(chars string, oldnew ...string) *strings.Replacer {
+	for _, c := range chars {
+		oldnew = append(oldnew, string(c), fmt.Sprintf(`\u%04x`, c))
+	}
+	return strings.NewReplacer(oldnew...)
+}
+
+var jsonEscape = regexp.MustCompile(`\\(u....|.)`)
+
+// withUppercaseEscapes returns a JSON string with uppercase digits in its \u escapes.
+func withUppercaseEscapes(inJSON string) string {
+	if !strings.Contains(inJSON, `\u`) {
+		return inJSON
+	}
+	return jsonEscape.ReplaceAllStringFunc(inJSON, func(escape string) string { return escape[:2] + strings.ToUpper(escape[2:]) })
+}
 
 // keptInURLs has the punctuation that each common URL encoder leaves as it is.
 var keptInURLs = []string{
@@ -136,12 +159,16 @@ func escapedForms(text string) []string {
 	quoted, _ := jsontext.AppendQuote(nil, text) // after an error, it has U+FFFD for invalid UTF-8
 	inJSON := string(quoted[1 : len(quoted)-1])
 	inASCII := escapeNonASCII(inJSON)
-	forms := []string{
-		text,
+	forms := []string{text}
+	for _, form := range []string{
 		inJSON,
-		escapeHTMLInJSON.Replace(inJSON),       // Go
 		inASCII,                                // Python
 		strings.ReplaceAll(inASCII, "/", `\/`), // PHP
+		escapeForGo.Replace(inJSON),
+		escapeForGson.Replace(inJSON),
+		escapeForDotnet.Replace(inASCII),
+	} {
+		forms = append(forms, form, withUppercaseEscapes(form))
 	}
 	for _, kept := range keptInURLs {
 		inURL := percentEncode(text, kept)

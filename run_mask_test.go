@@ -157,6 +157,9 @@ func TestTextsToMask(t *testing.T) {
 
 		{odd, `a b\"é😀/<(\\ a b\"é😀/\u003c(\\`, "* *"},
 		{odd, `a b\"\u00e9\ud83d\ude00/<(\\ a b\"\u00e9\ud83d\ude00\/<(\\`, "* *"},
+		{"Zk3+q/9w==", `Zk3+q/9w\u003d\u003d Zk3+q/9w\u003D\u003D Zk3\u002Bq/9w== Zk3\u002bq/9w==`, "* * * *"},
+		{"<a='é`&\u2028b", "\\u003ca\\u003d\\u0027é`\\u0026\\u2028b", "*"},   // Gson
+		{"<a='é`&\"\\ub", `\u003Ca=\u0027\u00E9\u0060\u0026\u0022\\ub`, "*"}, // .NET
 		{"a b/c(d", "a+b%2Fc%28d a%20b%2Fc%28d a%20b/c%28d a%20b%2Fc(d", "* * * *"},
 		{"a b~c*!", "a+b%7Ec*%21 a+b%7Ec%2A%21", "* *"},
 		{"a+b/c=$^!", "a+b%2Fc%3D$%5E! a+b%2Fc=$%5E%21 a+b/c=$%5E!", "* * *"},
