@@ -1,6 +1,7 @@
 // This file decides when a group is locked out: its instances can no longer check in, but may still
-// run old settings. Revoking an API key retires a service, so that only causes warnings. An expiry
-// is not deliberate, so it also fails -wait for each change that the group lacks.
+// run old settings. Revoking an API key retires a service, so that fails -wait only if nothing else
+// uses the namespace. An expiry is not deliberate, so it fails -wait for each change that the group
+// lacks.
 
 package main
 
@@ -125,9 +126,18 @@ func (g *trackedGroup) isRetired(ring *keyRing) bool {
 
 // expectsCheckIn reports whether a new leader assumes that the group has running instances.
 func (r groupRecord) expectsCheckIn() bool {
-	hasEnded := r.isStopped() || r.IsDown
 	isSilent := r.IsLockedOut || r.SilentMinutes > 0
-	return !hasEnded && !isSilent
+	return !r.hasEnded() && !isSilent
+}
+
+// hasEnded reports whether the group's last instance is known to have stopped or crashed.
+func (r groupRecord) hasEnded() bool { return r.isStopped() || r.IsDown }
+
+// isCutOff reports whether a group without members has run, and its last instance may still do so. A new
+// leader has seen none of them leave.
+func (g *rolloutGroup) isCutOff() bool {
+	hasReportedExit := len(g.departed) > 0 && !g.departed[len(g.departed)-1].isSilent
+	return g.basis().Good != nil && !g.hasEnded() && !hasReportedExit
 }
 
 // wouldMisleadNextLeader reports whether the stored credential has other API keys, or an expiry

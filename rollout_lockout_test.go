@@ -87,7 +87,7 @@ func TestRolloutLockOut(t *testing.T) {
 				}
 				for _, args := range [][]string{{"set", test.ns, "B=1", "-wait", "1m", "-rollback"}, {"programs", test.ns}, {"status"}} {
 					want := 0
-					if test.ns == "expired" && args[0] == "set" {
+					if args[0] == "set" {
 						want = 1
 					}
 					code, _, stderr := newShell(t, adminKey, n).run("", args...)
@@ -180,7 +180,54 @@ func TestExpiredToken(t *testing.T) {
 		t.Errorf("got %q, want the change kept", got)
 	}
 	s.wantExit(0, "", "key rm web")
-	s.wantExit(0, "", "set web A=4 -wait 1h")
+	s.wantExit(1, "", "set web A=4 -wait 1h", "no longer has access")
+}
+
+// TestWaitForUnreachableGroups checks that -wait fails if its only group is locked out or cut off, and
+// otherwise ignores that group.
+func TestWaitForUnreachableGroups(t *testing.T) {
+	slowTest(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	played := map[string]*playedInstance{}
+	for _, ns := range []string{"locked", "silent", "stopped", "finished"} {
+		n.put(t, ns, "LEVEL", "1")
+		n.put(t, "common", ns, "1")
+	}
+	for _, ns := range []string{"locked", "stopped", "finished", "silent"} {
+		played[ns] = playInstance(t, n, n.addKey(t, ns, "reader", "common", ns), "common", ns)
+	}
+	played["stopped"].exit(exitStopped)
+	played["finished"].exit(exitCrashed) // with status 0
+	s := newShell(t, adminKey, n)
+	s.wantExit(0, "", "key set locked -namespaces common,lcoked")
+	startRolling(t, readerKey, n, "common")
+	eventually(t, waitTimeout, func() error {
+		if list := n.rollouts(t, adminKey, "namespace=common"); !list.Known || len(list.Items) != 1 || list.Items[0].State != rolloutComplete {
+			return fmt.Errorf("got %+v, want only the healthy group", list)
+		}
+		return nil
+	})
+
+	for ns, want := range map[string]int{"locked": 1, "silent": 1, "stopped": 0, "finished": 0} {
+		for _, flags := range []string{"", " -rollback", " -revert 1h"} {
+			value := fmt.Sprint("v", len(flags))
+			code, stdout, stderr := s.run("", strings.Fields("set "+ns+" LEVEL="+value+" -wait 1h"+flags)...)
+			if code != want || strings.Contains(stdout, "up to date") || want == 1 && !strings.Contains(stderr, "API key "+ns) {
+				t.Errorf("%s%s: got exit code %d, %q, %q; want %d", ns, flags, code, stdout, stderr, want)
+			}
+			if got := n.get(t, ns, "LEVEL").Value; got != value {
+				t.Errorf("%s%s: got %s, want the change kept", ns, flags, got)
+			}
+		}
+	}
+	s.wantExit(0, "", "set common LEVEL=2 -wait 1h")
+
+	n.stop()
+	c.start()
+	s.wantExit(1, "", "set silent LEVEL=last -wait 1h", "cut off")
+	s.wantExit(0, "", "set stopped LEVEL=last -wait 1h")
 }
 
 // TestExpiredGroupBesideRejection checks that -rollback still waits for the other groups.
