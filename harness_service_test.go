@@ -30,6 +30,10 @@ type service struct {
 const noteScript = `trap 'echo reloaded >>notes' USR1; trap 'kill $!; exit 7' TERM; ` +
 	`echo "$LEVEL" >>notes; [ "$LEVEL" = bad ] && exit 3; while :; do sleep 600 & wait; done`
 
+// cacheCopies is how many files run caches for one namespace at a loopback address: a shared one, and one
+// for its API key.
+const cacheCopies = 2
+
 // startService runs "confman run" with args until the test ends.
 func (s *shell) startService(args ...string) *service {
 	s.tb.Helper()

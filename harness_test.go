@@ -98,7 +98,7 @@ var developerEnv = slices.Clip(os.Environ()) // so that append copies it
 // and proxies. KUBECONFIG stays, for CONFMAN_KUBERNETES.
 func unsetInherited() {
 	const (
-		confman  = `CONFMAN_(URL|CA|(AGE_)?KEY(_FILE)?)`
+		confman  = `CONFMAN_(URL|CA|RUN|(AGE_)?KEY(_FILE)?)`
 		platform = `ACTIONS_ID_TOKEN_.*|GITHUB_ACTIONS|KUBERNETES_SERVICE_.*|CREDENTIALS_DIRECTORY|NOTIFY_SOCKET`
 		tools    = `(CONSUL_|VAULT_|DOCKER_|PG|REDISCLI_|RQ_).*`
 		proxies  = `(?i:.*_proxy)`

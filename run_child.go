@@ -48,48 +48,13 @@ func newCommand(command []string, env map[string]string) *exec.Cmd {
 	return cmd
 }
 
-// environWith returns the environment of this process, plus env.
+// environWith returns the environment of this process, plus env and nestedMark.
 func environWith(env map[string]string) []string {
-	environ := os.Environ()
+	environ := append(os.Environ(), nestedMark+"=1")
 	for name, value := range env {
 		environ = append(environ, name+"="+value)
 	}
 	return environ
-}
-
-// overriddenVariables returns the sorted names of the inherited variables that have another value
-// in env, except for those that the command sets with "env NAME=VALUE".
-func overriddenVariables(command []string, env map[string]string) (names []string) {
-	for name, value := range env {
-		inherited, ok := os.LookupEnv(name)
-		isOverridden := ok && inherited != value
-		if isOverridden && !slices.Contains(assignedVariables(command), name) {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
-
-// assignedVariables returns the names that a command assigns, if it starts with "env".
-func assignedVariables(command []string) (names []string) {
-	if filepath.Base(command[0]) != "env" {
-		return nil
-	}
-	for i := 1; i < len(command); i++ {
-		arg := command[i]
-		name, _, isAssignment := strings.Cut(arg, "=")
-		switch {
-		case slices.Contains([]string{"-C", "--chdir", "-u", "--unset"}, arg):
-			i++ // skip the option's value
-		case strings.HasPrefix(arg, "-"):
-		case isAssignment:
-			names = append(names, name)
-		default:
-			return names
-		}
-	}
-	return names
 }
 
 // lookPathIn searches the directories in path for command. It returns command if there is no match.
@@ -104,6 +69,36 @@ func lookPathIn(path, command string) string {
 		}
 	}
 	return command
+}
+
+// shimGodebug holds the application's GODEBUG while a shim starts it. This binary would apply that to
+// itself, and the Go runtime exits on a switch that it no longer has.
+const shimGodebug = "CONFMAN_SHIM_GODEBUG"
+
+// startThroughShim makes cmd run the executable exe, under a name that makes it start the command.
+func startThroughShim(cmd *exec.Cmd, exe, name string) {
+	cmd.Args = append([]string{name, cmd.Path}, cmd.Args...)
+	cmd.Path = exe
+	cmd.Env = renameVariable(cmd.Environ(), "GODEBUG", shimGodebug)
+}
+
+// shimmedCommand returns the command that a shim must start.
+func shimmedCommand() *exec.Cmd {
+	return &exec.Cmd{
+		Path: os.Args[1], Args: os.Args[2:], Env: renameVariable(os.Environ(), shimGodebug, "GODEBUG"),
+		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,
+	}
+}
+
+// renameVariable renames a variable in environ, which it modifies.
+func renameVariable(environ []string, from, to string) []string {
+	for i, entry := range environ {
+		name, value, _ := strings.Cut(entry, "=")
+		if name == from || !envCaseSensitive && strings.EqualFold(name, from) {
+			environ[i] = to + "=" + value
+		}
+	}
+	return environ
 }
 
 // startChild starts cmd. On a terminal the child stays in this process group, so that job control,

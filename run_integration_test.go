@@ -901,8 +901,8 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 	svc.waitForStderr("without a Confman-Node header")
 	svc.stop(7)
 	cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*"))
-	if len(cached) != 1 || !strings.Contains(text(t, cached[0]), cachedLevel("1")) {
-		t.Errorf("got cache files %q, want one with LEVEL=1", cached)
+	if len(cached) != cacheCopies || !strings.Contains(text(t, cached[0]), cachedLevel("1")) {
+		t.Errorf("got cache files %q, want only those with LEVEL=1", cached)
 	}
 
 	// Without a cache, the child does not start.
@@ -984,8 +984,8 @@ func TestRunSecrets(t *testing.T) {
 	// Without the private key the application is not started, not even from cached settings.
 	eventually(t, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
-		if len(files) < 2 {
-			return fmt.Errorf("got cache files %q, want two", files)
+		if len(files) < 2*cacheCopies {
+			return fmt.Errorf("got cache files %q, want the latest and the good settings", files)
 		}
 		return nil
 	})
@@ -1092,14 +1092,14 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	// After probation, the settings are cached as the fallback for the next start.
 	eventually(t, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
-		cached := 0 // one file for the namespace, one for this service
+		cached := 0 // for the namespace, and for this service
 		for _, name := range files {
 			if b, _ := os.ReadFile(name); strings.Contains(string(b), cachedLevel("3")) {
 				cached++
 			}
 		}
-		if cached != 2 {
-			return fmt.Errorf("%d of %q have the latest settings, want 2", cached, files)
+		if cached != 2*cacheCopies {
+			return fmt.Errorf("%d of %q have the latest settings, want %d", cached, files, 2*cacheCopies)
 		}
 		return nil
 	})

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"unsafe"
 
@@ -207,6 +208,23 @@ func processes() (all []process) {
 		}
 	}
 	return all
+}
+
+// isSetByCaller reports whether an ancestor has started without the value of an inherited variable.
+// Otherwise it comes from an image or a unit, and is merely a default.
+func isSetByCaller(name string) bool {
+	assignment := name + "=" + os.Getenv(name)
+	for p, err := readProcess(os.Getppid()); err == nil && p.name != "systemd"; p, err = readProcess(p.parent) {
+		environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
+		if err != nil { // it has other privileges; these programs pass on no image's or unit's variables
+			return slices.Contains([]string{"sshd", "sshd-session", "sudo"}, p.name)
+		}
+		isOverwritten := !bytes.Contains(environ, []byte("=")) // by a server that sets its title
+		if !isOverwritten && !slices.Contains(strings.Split(string(environ), "\x00"), assignment) {
+			return true
+		}
+	}
+	return false
 }
 
 func parentPID(pid int) (int, error) {

@@ -316,6 +316,19 @@ func (s notifySocket) await(message string, times int) {
 	}
 }
 
+// TestShimHidesGodebug starts a service as systemd does for a socket. The shim would exit on the setting.
+func TestShimHidesGodebug(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "shim-godebug"
+	n.put(t, ns, "GODEBUG", "tlsrsakex=1")
+	const application = `[ $LISTEN_PID = $$ ] && env | grep GODEBUG`
+	cmd := newShell(t, adminKey, n).command("run", "-healthy", "0s", ns, "--", "sh", "-c", application)
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`}, cmd.Args...)
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "GODEBUG=tlsrsakex=1\n" {
+		t.Errorf("got %q, %v; want only the application's GODEBUG", out, err)
+	}
+}
+
 // TestWatchdogBeforeStart checks that run pings while it waits for the server.
 func TestWatchdogBeforeStart(t *testing.T) {
 	t.Parallel()

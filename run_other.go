@@ -26,6 +26,9 @@ func reapOrphans(...int) (isDone bool) { return true }
 // isAdopted returns true, because the descendants can only be signaled together.
 func isAdopted(int) bool { return true }
 
+// isSetByCaller returns true, except for a job of launchd.
+func isSetByCaller(string) bool { return os.Getppid() != 1 }
+
 func detachedOrphans() map[int]string { return nil }
 
 func suspendWithChild(int) {}

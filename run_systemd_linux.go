@@ -336,8 +336,7 @@ func (p *systemdProxy) prepare(cmd *exec.Cmd) {
 	}
 	// The child's PID is not known until after the fork, so start it through the shim.
 	if slices.ContainsFunc(pidVariables, holdsOurPID) && cmd.Err == nil {
-		cmd.Args = append([]string{pidShimName, cmd.Path}, cmd.Args...)
-		cmd.Path = "/proc/self/exe"
+		startThroughShim(cmd, "/proc/self/exe", pidShimName)
 	}
 }
 
@@ -350,6 +349,6 @@ func init() {
 			os.Setenv(name, strconv.Itoa(os.Getpid()))
 		}
 	}
-	err := execCommand(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]}, ignoredSignals())
+	err := execCommand(shimmedCommand(), ignoredSignals())
 	os.Exit(int(reportStartError(os.Args[1], os.Args[1], err)))
 }

@@ -93,8 +93,7 @@ func setProcAttr(cmd *exec.Cmd, _ bool) {
 	if err != nil || cmd.Err != nil {
 		return
 	}
-	cmd.Args = append([]string{groupShimName, cmd.Path}, cmd.Args...)
-	cmd.Path = exe
+	startThroughShim(cmd, exe, groupShimName)
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP}
 }
 
@@ -105,7 +104,7 @@ func init() {
 	// Enable Ctrl-C for the group, and leave it to the child to react.
 	windows.NewLazySystemDLL("kernel32.dll").NewProc("SetConsoleCtrlHandler").Call(0, 0)
 	signal.Notify(make(chan os.Signal, 1), forwardedSignals...)
-	cmd := &exec.Cmd{Path: os.Args[1], Args: os.Args[2:], Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
+	cmd := shimmedCommand()
 	if err := cmd.Start(); err != nil {
 		os.Exit(int(reportStartError(os.Args[1], os.Args[1], err)))
 	}

@@ -1,0 +1,74 @@
+// This file decides what happens if a setting has the name of a variable that "confman run" has
+// inherited. The setting wins, unless it would send a job to another destination than its caller chose.
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// nestedMark is the variable that tells a "confman run" that it has inherited the settings of another.
+const nestedMark = "CONFMAN_RUN"
+
+// destinationName matches the variables that say where a command connects, even if they hold no URL.
+// A plain HOST or PORT collides too often by chance.
+var destinationName = regexp.MustCompile(`(?i)DATABASE|(^|_)DB(_|$)|.HOST$`)
+
+// checkDestinations refuses to replace a destination that the caller of a job has set, as in
+// "DB_NAME=test confman run". Either could be meant, and with the wrong one, a test erases a real database.
+func checkDestinations(command []string, env map[string]string) error {
+	if len(command) == 0 || os.Getenv(nestedMark) != "" {
+		return nil
+	}
+	names := slices.DeleteFunc(overriddenVariables(command, env), func(name string) bool {
+		inherited := os.Getenv(name)
+		isURL := strings.Contains(inherited, "://") || strings.Contains(env[name], "://")
+		isDestination := isURL || destinationName.MatchString(name)
+		return !isDestination || inherited == "" || !isSetByCaller(name)
+	})
+	if len(names) == 0 {
+		return nil
+	}
+	return fmt.Errorf(`not starting, because settings would replace your %s; to use your value, write "-- env %s=VALUE COMMAND", `+
+		"and to use the setting, unset the variable", joinKeys(names), names[0])
+}
+
+// overriddenVariables returns the sorted names of the inherited variables that have another value
+// in env, except for those that the command sets with "env NAME=VALUE".
+func overriddenVariables(command []string, env map[string]string) (names []string) {
+	for name, value := range env {
+		inherited, ok := os.LookupEnv(name)
+		isOverridden := ok && inherited != value
+		if isOverridden && !slices.Contains(assignedVariables(command), name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// assignedVariables returns the names that a command assigns, if it starts with "env".
+func assignedVariables(command []string) (names []string) {
+	if filepath.Base(command[0]) != "env" {
+		return nil
+	}
+	for i := 1; i < len(command); i++ {
+		arg := command[i]
+		name, _, isAssignment := strings.Cut(arg, "=")
+		switch {
+		case slices.Contains([]string{"-C", "--chdir", "-u", "--unset"}, arg):
+			i++ // skip the option's value
+		case strings.HasPrefix(arg, "-"):
+		case isAssignment:
+			names = append(names, name)
+		default:
+			return names
+		}
+	}
+	return names
+}
