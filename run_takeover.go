@@ -19,8 +19,8 @@ import (
 // othersAny holds the permissions of other users.
 const othersAny = 0o007
 
-// A fileRecord describes a file as run has left it. Its JSON is a file in the cache, so it has no hash
-// of the contents, against which a secret could be guessed.
+// A fileRecord describes a file as run has left it. Its JSON is stored, so it has no hash of the
+// contents, against which a secret could be guessed.
 type fileRecord struct {
 	Size       int64 `json:"size"`
 	Modified   int64 `json:"modified"` // in Unix nanoseconds
@@ -44,12 +44,27 @@ func (rs fileRecords) find(f managedFile, info fs.FileInfo) (r fileRecord, isOwn
 	if r = rs[f.path]; r.describes(info) {
 		return r, true
 	}
-	path, _ := hashedCachePath("file", f.target())
-	var cached fileRecord
-	if data, err := os.ReadFile(path); err != nil || json.Unmarshal(data, &cached) != nil {
-		return r, false
+	cached, beside := recordPaths(f)
+	for _, path := range []string{cached, beside} {
+		var stored fileRecord
+		if data, err := os.ReadFile(path); err == nil && json.Unmarshal(data, &stored) == nil {
+			if r = stored; r.describes(info) {
+				return r, true
+			}
+		}
 	}
-	return cached, cached.describes(info)
+	return r, false
+}
+
+// recordPaths returns where the record of a file is kept: in the cache, which is "" if there is none, or
+// beside the file.
+func recordPaths(f managedFile) (cached, beside string) {
+	cached, err := hashedCachePath("file", f.target())
+	beside = filepath.Join(filepath.Dir(f.target()), "."+filepath.Base(cached))
+	if err != nil {
+		return "", beside
+	}
+	return cached, beside
 }
 
 // save records the current state of a file. It ignores errors: an unwritable cache was reported when the
@@ -67,8 +82,10 @@ func (rs *fileRecords) save(f managedFile, r fileRecord) {
 		*rs = fileRecords{}
 	}
 	(*rs)[f.path] = r
-	if path, err := hashedCachePath("file", f.target()); err == nil {
-		writeCacheFile(path, r)
+	cached, beside := recordPaths(f)
+	isCached := cached != "" && writeCacheFile(cached, r) == nil
+	if !isCached && len(globIn(filepath.Dir(beside), ".replaced-*.bak")) > 0 { // or each later job would add a copy
+		writeCacheFile(beside, r)
 	}
 }
 

@@ -163,6 +163,26 @@ func TestTakeoverWithoutCache(t *testing.T) {
 	}
 }
 
+// TestJobsWithoutCache checks that one job after another copies only what someone else has written.
+func TestJobsWithoutCache(t *testing.T) {
+	p := newProject(t, "takeover-jobs", nil)
+	p.env = append(p.env, homeEnv(p.path)...) // not a directory
+	wantCopies := func(value string, want int) {
+		t.Helper()
+		p.n.put(t, p.ns, "A", value)
+		p.wantExit(0, "", "run -once -file .env "+p.ns)
+		if copies := globIn(p.dir, "*.bak"); len(copies) != want {
+			t.Errorf("after A=%s: got the copies %q, want %d", value, copies, want)
+		}
+	}
+	for _, value := range []string{"2", "3", "4"} {
+		wantCopies(value, 1)
+	}
+	p.writeText(".env", "EDITED=1\n")
+	wantCopies("5", 2)
+	wantCopies("6", 2)
+}
+
 func TestIsPublicFile(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("/tmp", "confman") // the test's own directory may be below a private one
