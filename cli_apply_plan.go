@@ -23,7 +23,7 @@ type plan struct {
 	programs       []runningProgram // the result of programsBeforeChange
 }
 
-// compare returns the plan that turns existing into the file's settings.
+// compare returns the plan that turns existing, which it may modify, into the file's settings.
 func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err error) {
 	p = plan{namespaceFile: f, existing: existing}
 	if err := checkNewKeys(len(f.settings), len(existing)); err != nil {
@@ -32,13 +32,7 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	keys := newKeySet(maps.Keys(existing))
 	if f.format == formatEnv {
 		p.desired, err = f.resolveVariables(keys)
-		for key, v := range p.desired {
-			old := existing[key]
-			isAsExported := v.Value == "" || v.Value == old.Value
-			if old.isNull() && isAsExported {
-				p.desired[key] = old
-			}
-		}
+		dropTypes(existing, p.desired)
 	} else {
 		p.desired, err = f.resolveDocument(existing)
 	}
@@ -67,6 +61,25 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 		}
 	}
 	return p, nil
+}
+
+// dropTypes makes existing comparable with the values of a .env file, which cannot express types. It first
+// reads those as a null or a boolean, where one is stored.
+func dropTypes(existing, desired map[string]typedValue) {
+	for key, old := range existing {
+		v, isListed := desired[key]
+		isAsExported := v.Value == "" || v.Value == old.Value
+		switch {
+		case !isListed:
+		case old.isNull() && isAsExported:
+			desired[key] = old
+		default:
+			desired[key] = typedValue{Value: respellBool(old, v.Value)}
+		}
+		if !old.isNull() {
+			existing[key] = typedValue{Value: old.Value}
+		}
+	}
 }
 
 // resolveVariables returns the settings of a .env file by key.

@@ -377,4 +377,11 @@ func checkPrivateOutput(name string) error {
 	return fmt.Errorf("not writing decrypted secrets to %s, which every user can read; %s", name, chmodAdvice(name))
 }
 
+// isForApplication reports whether out, which writeOutput has opened for a name, is a file that an
+// application may read. Standard output may as well go to a user, or to another command of ours.
+func isForApplication(name string, out *os.File) bool {
+	isDiscarded := strings.EqualFold(name, os.DevNull)
+	return out != os.Stdout && !isTerminal(out) && !isDiscarded
+}
+
 func chmodAdvice(name string) string { return fmt.Sprintf(`run "chmod o= %s"`, shellPath(name)) }

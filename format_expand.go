@@ -146,7 +146,19 @@ func (e expandError) describe() string {
 }
 
 func (e expandError) Error() string {
-	return e.describe() + "; fix the settings, or write $${ for a literal ${"
+	if e.problem == problemForeignSecret {
+		return e.describe() + "; add -expand if you trust the writers of every layer with that secret, or move the reference to its layer"
+	}
+	return e.describe() + `; fix the settings, or keep the value as it is with "confman set -type text"`
+}
+
+// problemForeignSecret is an error even without -expand. The application would otherwise take the
+// text of the reference, which every reader knows, for its password or signing key.
+const problemForeignSecret = "it needs -expand for a secret of another layer"
+
+func needsForeignSecret(err error) bool {
+	e, ok := errors.AsType[expandError](err)
+	return ok && e.problem == problemForeignSecret
 }
 
 // A nameScope holds merged settings, and knows which of them each name refers to.
@@ -211,10 +223,11 @@ type expander struct {
 	nameScope
 	maxValue int // in bytes
 
-	// Unless isStrict is set, nothing is an error. A value stays as stored unless it names a setting and
-	// resolves wholly, and neither a secret nor limited text leaves its layer.
+	// Unless isStrict is set, only problemForeignSecret is an error. A value stays as stored unless it
+	// names a setting and resolves wholly, and neither a secret nor limited text leaves its layer.
 	isStrict   bool
 	unresolved map[string]bool // the keys whose values name a setting, but stay as stored
+	replaced   map[string]bool // those whose values it has changed
 
 	before func(layer int) (nameScope, error)   // merges the layers that precede one
 	reveal func(layerValue) (typedValue, error) // replaces a secret that is needed and still encrypted
@@ -231,7 +244,7 @@ type substitution struct{ source, target string }
 
 func newExpander(s nameScope) *expander {
 	return &expander{
-		nameScope: s, maxValue: maxExpandedValue, isStrict: true, unresolved: map[string]bool{},
+		nameScope: s, maxValue: maxExpandedValue, isStrict: true, unresolved: map[string]bool{}, replaced: map[string]bool{},
 		started: map[string]bool{}, finished: map[string]bool{}, substitutions: map[substitution]bool{},
 	}
 }
@@ -296,11 +309,14 @@ func (x *expander) expand(key string) (err error) {
 	case x.isStrict || x.namesSetting(v.Value):
 		e := valueExpansion{expander: x, key: key, stored: v, result: v}
 		if err = e.run(); err == nil {
+			x.replaced[key] = e.result.Value != v.Value
 			v = e.result
 			x.notes = append(x.notes, e.warnings...)
+		} else if !x.isStrict && !needsForeignSecret(err) {
+			err = cmp.Or(e.checkForeignSecrets(), err)
 		}
 	}
-	if err != nil && !x.isStrict {
+	if err != nil && !x.isStrict && !needsForeignSecret(err) {
 		x.leaveUnresolved(key, v, err)
 		err = nil
 	}
@@ -372,6 +388,27 @@ func (e *valueExpansion) run() (err error) {
 	return nil
 }
 
+// checkForeignSecrets returns an error if a value that would stay as stored refers to a secret of
+// another layer. It checks every reference, because another one may have failed first.
+func (e *valueExpansion) checkForeignSecrets() error {
+	_, err := replaceRefs(e.stored.Value, e.startsWithSetting, func(ref valueRef) (string, bool, error) {
+		other, _, _ := e.find(e.key, ref.name)
+		if other == "" || !e.startsWithSetting("${"+ref.inner+"}") {
+			return "", false, nil
+		}
+		if !e.started[other] {
+			if err := e.expand(other); needsForeignSecret(err) {
+				return "", false, err
+			}
+		}
+		if source := e.values[other]; source.isSecret && source.layer != e.stored.layer {
+			return "", false, e.fail(problemForeignSecret, ref.name)
+		}
+		return "", true, nil
+	})
+	return err
+}
+
 // resolve implements the argument of replaceRefs.
 func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ error) {
 	hasBareHyphen := ref.hasDefault && !ref.rejectsEmpty
@@ -408,8 +445,10 @@ func (e *valueExpansion) resolve(ref valueRef) (value string, found bool, _ erro
 	switch {
 	case e.unresolved[other]:
 		return "", false, e.fail("it refers to a value that cannot be expanded", ref.name)
-	case leavesLayer && !e.isStrict: // the writer of one layer must gain nothing from another
-		return "", false, e.fail("it needs -expand for a secret or -allow text of another layer", ref.name)
+	case leavesLayer && !e.isStrict && inserted.isSecret: // the writer of one layer must gain nothing from another
+		return "", false, e.fail(problemForeignSecret, ref.name)
+	case leavesLayer && !e.isStrict:
+		return "", false, e.fail("it needs -expand for -allow text of another layer", ref.name)
 	}
 	return e.insert(ref, inserted)
 }
@@ -453,7 +492,7 @@ func (e *valueExpansion) tooLarge() error {
 // overrides.
 func (x *expander) refersToOther(key string) bool {
 	v := x.values[key]
-	return v.mayRefer() && slices.ContainsFunc(referredNames(v.Value), func(name string) bool {
+	return v.mayRefer() && x.namesSetting(v.Value) && slices.ContainsFunc(referredNames(v.Value), func(name string) bool {
 		other, _, _ := x.find(key, name)
 		return other != ""
 	})

@@ -245,14 +245,9 @@ func TestReferencesByDefault(t *testing.T) {
 		{layers: "U = ${A}${A}${A}; A = " + large, want: "${A}${A}${A}", warns: true},
 		{layers: "U = ${A}${A}; A = " + large, want: "${A}${A}", warns: true}, // too large only with its name
 
-		// Neither a secret nor limited text leaves its layer.
+		// Limited text does not leave its layer. For secrets, see TestSecretOfAnotherLayer.
 		{layers: "U = <${S}>; S = !s", want: "<s>"},
 		{layers: "A = 1 | U = !${A}", want: "1"},
-		{layers: "S = !s | U = ${S}", want: "${S}", warns: true},
-		{layers: "U = ${S} | S = !s", want: "${S}", warns: true},
-		{layers: "S = !s; T = <${S}> | U = ${T}", want: "${T}", warns: true},
-		{layers: "U = !s | U = <${U}>", want: "<${U}>", warns: true},
-		{layers: "S = !s | U = ${S:-x}", want: "${S:-x}", warns: true},
 		{layers: "U = ${T} | T = t", allow: "T", want: "${T}", warns: true},
 		{layers: "A = 1 | U = ${A}", allow: "U", want: "${A}"},
 	} {
@@ -278,6 +273,80 @@ func TestReferencesByDefault(t *testing.T) {
 		if got, err := defaultLayers(clientWithFiles(path), "U = ${A}; A = 1").render(); err != nil || !strings.HasSuffix(string(got[0]), want) {
 			t.Errorf("%s: got %q, %v; want %q", path, got, err, want)
 		}
+	}
+}
+
+// TestSecretOfAnotherLayer checks that no variable gets the text of a reference to a secret in place of
+// the secret, and that nothing else is refused for it.
+func TestSecretOfAnotherLayer(t *testing.T) {
+	t.Parallel()
+	for text, isRefused := range map[string]bool{
+		"S = !s | U = ${S}":                    true,
+		"U = ${S} | S = !s":                    true,
+		"U = !${S} | S = !s":                   true,
+		"S = !s; T = <${S}> | U = ${T}":        true,
+		"U = !s | U = <${U}>":                  true,
+		"S = !s | U = ${S:-x}":                 true,
+		"S = !s | U = ${NO:-${S}}":             true,
+		"S = !s | U = ${NO}${S}":               true,
+		"S = !s; T = ${S} | U = ${NO}${T}":     true,
+		"S = !${A}${NO}; A = 1 | U = ${S}":     true,
+		"S = !s | U = ${V}; V = ${U}${NO}${S}": true,
+
+		"S = !s | U = ${S}; S = !t":                   false,
+		"S = !s | U = ${S} | U = 1":                   false,
+		"S = !s | U = $${S}":                          false,
+		"S = !s | U = ${NO}${A}$${S}; A = 1":          false,
+		"S = !s | U = ${A:-${S}}; A = 1":              false,
+		"pool = !s | U = ${A}/${pool-size}; A = 1":    false,
+		"S = !s; U = ${S}${NO} | A = 1":               false,
+		"S = !s | U = ${spring.datasource.url} ${NO}": false,
+	} {
+		for name, c := range map[string]*apiClient{
+			"variables": {}, "dotnet": {delivery: delivery{dotnet: true}}, ".env": clientWithFiles("a.env"),
+		} {
+			ls := defaultLayers(c, text)
+			_, syncErr := syncSpec{delivery: c.delivery}.render(withRevisions(ls))
+			for _, err := range []error{ls.validate(), syncErr} {
+				if (err != nil) != isRefused || isRefused && !strings.Contains(err.Error(), "-expand") {
+					t.Errorf("%s as %s: got %v, want a refusal that names -expand = %t", text, name, err, isRefused)
+				}
+			}
+		}
+		if _, err := defaultLayers(clientWithFiles("a.yml"), text).render(); err != nil {
+			t.Errorf("%s as YAML: got %v, want it as stored", text, err)
+		}
+	}
+}
+
+// withRevisions returns layers that look as if they had been fetched.
+func withRevisions(ls layers) layers {
+	ls = slices.Clone(ls)
+	for i := range ls {
+		ls[i].ETag = `"1"`
+	}
+	return ls
+}
+
+// TestServiceOutlivesSecretOfAnotherLayer checks that such a change leaves the service as it is, also
+// after a restart, and fails -wait.
+func TestServiceOutlivesSecretOfAnotherLayer(t *testing.T) {
+	t.Parallel()
+	n, base, prod := sharedNode(t), "foreign-base", "foreign-prod"
+	s := newMaskShell(t, n, prod, map[string]string{"MASTER": "hunter22"})
+	n.put(t, base, "LEVEL", "first")
+	args := []string{"-healthy", "0s", base + "," + prod, "--", "sh", "-c", noteScript}
+	svc := s.startService(args...)
+	n.waitForState(t, base, stateRunning)
+	s.wantExit(1, "", "set "+base+" LEVEL=${MASTER} -wait 1h", "-expand")
+	svc.stop(7)
+
+	svc = s.startService(args...)
+	svc.waitForStderr("previous settings")
+	n.put(t, base, "LEVEL", "last")
+	svc.waitForNote("last")
+	if notes := uniqueStrings(svc.readNotes()); !slices.Equal(notes, []string{"first", "last"}) {
+		t.Errorf("the application has had %q, want only the good values", notes)
 	}
 }
 

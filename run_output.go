@@ -39,7 +39,7 @@ type managedFile struct {
 
 func (d *delivery) register(f *flag.FlagSet) {
 	f.Func("file", "write the settings to `[KEY=]PATH`: all of them, in the format of its extension,\n"+
-		"or the value of KEY; repeatable", d.addFile)
+		"or the value of KEY"+repeatableFlag, d.addFile)
 	f.Func("env", "name variables in this `style`: dotnet passes Db/Host as Db__Host", func(style string) error {
 		d.dotnet = style == "dotnet"
 		if !d.dotnet {
@@ -125,10 +125,10 @@ func (ls layers) output() output {
 		return ls.outputWith(false)
 	}
 	o := ls.outputWith(true)
-	if d.expand || d.filesOnly {
+	if d.expand || d.filesOnly || needsForeignSecret(o.err) {
 		return o
 	}
-	// Without -expand, no reference may keep the application from starting.
+	// Without -expand, no other reference may keep the application from starting.
 	if o.err == nil && ls.validateEnv(o.env) == nil {
 		return o
 	}

@@ -226,11 +226,11 @@ func TestReplacementPrompts(t *testing.T) {
 
 	// A .env file turns a boolean into a string only after a yes.
 	s.mustRun("set", ns, "-type", "bool", "DEBUG=true")
-	s.writeText("debug.env", "DEBUG=False\n")
+	s.writeText("debug.env", "DEBUG=off\n")
 	s.wantInTerminal(1, "nothing was changed", replyTo("[y/N]", "\n"), "import", ns, "debug.env")
 	want("DEBUG=true\n")
 	s.wantInTerminal(0, "1 changed", replyTo("[y/N]", "y\n"), "import", ns, "debug.env")
-	want("DEBUG=False\n")
+	want("DEBUG=off\n")
 }
 
 // TestSharePrompts checks that the confirmation prompts identify the public key, and warn users who
