@@ -44,13 +44,14 @@ func newCommand(command []string, env map[string]string) *exec.Cmd {
 	cmd.Stdin = os.Stdin
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
-	cmd.Env = environWith(env)
+	cmd.Env = environWith(env, assignedVariables(command)...)
 	return cmd
 }
 
-// environWith returns the environment of this process, plus env and nestedMark.
-func environWith(env map[string]string) []string {
-	environ := append(os.Environ(), nestedMark+"=1")
+// environWith returns the environment of this process, plus env and nestedMark. assigned names the
+// variables that the command will set itself.
+func environWith(env map[string]string, assigned ...string) []string {
+	environ := append(os.Environ(), nestedMark+"="+nestedMarkFor(env, assigned))
 	for name, value := range env {
 		environ = append(environ, name+"="+value)
 	}

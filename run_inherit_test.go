@@ -82,9 +82,22 @@ func TestJobKeepsDestination(t *testing.T) {
 		}
 	}
 
-	// The inner run inherits the settings of the outer.
-	n.put(t, ns+"-outer", "DB", "outer")
-	if got := home.mustRun("run", "-once", ns+"-outer", "--", executable(t), "run", "-once", ns, "--", "printenv", "DB"); got != "shop\n" {
-		t.Errorf("nested: got %q, want shop", got)
+	// An inner run replaces the settings of the outer ones, however many, but not what a script between them sets.
+	n.patch(t, ns+"-outer", `{"DB":"outer","QUEUE":"memory"}`)
+	n.put(t, ns+"-middle", "LEVEL", "1")
+	many := map[string]string{"DB": "outer"}
+	for i := range 500 {
+		many[fmt.Sprintf("SHARD_%d_HOST", i)] = "db"
+	}
+	n.patch(t, ns+"-many", string(marshalInTx(many)))
+	nest := func(layer string) string { return "run -once " + ns + layer + " -- " + executable(t) + " " }
+	inner := "run -once " + ns + " -- printenv DB QUEUE"
+	for _, outer := range []string{nest("-outer"), nest("-outer") + nest("-middle"), nest("-many") + nest("-middle")} {
+		if got := home.wantExit(0, "", outer+inner); got != "shop\namqp://mq\n" {
+			t.Errorf("%s: got %q, want the inner settings", outer, got)
+		}
+	}
+	for _, name := range []string{"PGHOST", "DB"} {
+		home.wantExit(1, "", "run -once "+ns+"-outer -- env "+name+"=mine "+executable(t)+" "+inner, name)
 	}
 }

@@ -117,6 +117,13 @@ until [ "$(pgrep -cxf 'sleep 600')" = 2 ]; do sleep 0.1; done
 systemctl stop alone bare
 for name in alone bare; do systemctl show -p ActiveState -p Result -p ExecMainCode -p ExecMainStatus $name | sort >$name; done
 diff bare alone
+
+# A destination is a default in a unit, but not for an orphan, whose parent is systemd too.
+confman set jobs DB_HOST=stored
+export CONFMAN_URL=http://127.0.0.1:5000 CONFMAN_KEY=$key
+[ "$(systemd-run -qP -E CONFMAN_URL -E CONFMAN_KEY -E DB_HOST=unit confman run -once jobs -- printenv DB_HOST)" = stored ]
+orphan='until [ $(ps -o ppid= $$) = 1 ]; do sleep 0.1; done; exec confman run -once jobs -- printenv DB_HOST'
+env -u INVOCATION_ID DB_HOST=mine setsid -f sh -c "$orphan" 2>&1 | grep 'env DB_HOST='
 `)
 }
 
@@ -245,6 +252,17 @@ func TestRunAsPID1(t *testing.T) {
 	cmd.Run()
 	if cmd.ProcessState.ExitCode() != 128+9 {
 		t.Errorf("after SIGKILL to the child: got %v, want exit status 137", cmd.ProcessState)
+	}
+
+	// A destination is a default if the container has started with it.
+	c.nodes[0].put(t, ns, "DB_HOST", "stored")
+	job := s.command("run", "-once", ns, "--", "printenv", "DB_HOST")
+	for script, want := range map[string]string{`exec "$@"`: "stored\n", `"$@"; exit`: "stored\n", `DB_HOST=mine "$@"; exit`: ""} {
+		cmd := exec.Command("unshare", slices.Concat(unshareFlags, []string{"sh", "-c", script, "sh"}, job.Args)...)
+		cmd.Env = append(job.Env, "DB_HOST=image")
+		if out, err := cmd.Output(); string(out) != want || (err == nil) != (want != "") {
+			t.Errorf("%s: got %q, %v; want %q", script, out, err, want)
+		}
 	}
 }
 

@@ -210,21 +210,23 @@ func processes() (all []process) {
 	return all
 }
 
-// isSetByCaller reports whether an ancestor has started without the value of an inherited variable.
-// Otherwise it comes from an image or a unit, and is merely a default.
+// isSetByCaller reports whether the caller has set an inherited variable. It is merely a default if it
+// comes from a unit or an image, in which case every ancestor there has started with it.
 func isSetByCaller(name string) bool {
 	assignment := name + "=" + os.Getenv(name)
-	for p, err := readProcess(os.Getppid()); err == nil && p.name != "systemd"; p, err = readProcess(p.parent) {
-		environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
-		if err != nil { // it has other privileges; these programs pass on no image's or unit's variables
-			return slices.Contains([]string{"sshd", "sshd-session", "sudo"}, p.name)
+	for p, err := readProcess(os.Getppid()); err == nil; p, err = readProcess(p.parent) {
+		if p.name == "systemd" { // it also adopts orphans, and sshd, sudo and cron pass on none of its variables
+			return os.Getenv("INVOCATION_ID") == ""
 		}
-		isOverwritten := !bytes.Contains(environ, []byte("=")) // by a server that sets its title
-		if !isOverwritten && !slices.Contains(strings.Split(string(environ), "\x00"), assignment) {
+		// Another user's process is unreadable, and a server that sets its title overwrites the variables.
+		environ, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
+		if bytes.Contains(environ, []byte("=")) && !slices.Contains(strings.Split(string(environ), "\x00"), assignment) {
 			return true
 		}
 	}
-	return false
+	const hostNamespace = "pid:[4026531836]" // PROC_PID_INIT_INO
+	namespace, err := os.Readlink("/proc/self/ns/pid")
+	return err != nil || namespace == hostNamespace
 }
 
 func parentPID(pid int) (int, error) {
