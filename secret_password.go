@@ -59,13 +59,13 @@ const maxPreviewScan = 16 << 10
 func isPasswordField(words, value string) bool {
 	isKey := matchesList("keyName", words) && !matchesList("lookupKeyName", words)
 	isPassword := matchesList("passwordName", words)
-	isCandidate := isKey || isPassword
+	isCandidate, needsRandom := isKey || isPassword, !isPassword || matchesList("placeName", words)
 	switch {
 	case !isCandidate || matchesList("descriptiveName", words):
 		return false
 	case matchesList("numericPassword", words+"="+value):
 		return true
-	case !isPassword && !matchesList("randomValue", value), isTextForUsers(words, value):
+	case needsRandom && !matchesList("randomValue", value), isTextForUsers(words, value):
 		return false
 	}
 

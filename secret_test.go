@@ -936,7 +936,9 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"PASSWORD_RESET_REPLY_TO=help@example.com", `A={"tokenStore":"redis"}`)
 	add(true, "DB_PASSWORD_PROD=hunter2", "PASSWORD_USER=tulpe", "PASSWORD_EMAIL=tulpe", "PASSWORD_MANAGER=tulpe",
 		"PRIVATE_KEY_SENDER=tulpe", "STORE_PASSWORD=tulpe", "PROJECT_TOKEN=tulpe", "PASSWORD_KEYSTORE=tulpe",
-		"PASSWORD=p@ssw0rd.com", "TOKEN_STORE=redis://:tulpe@db", "TOKEN_SOURCE={github-token}")
+		"PASSWORD=p@ssw0rd.com", "TOKEN_STORE=redis://:tulpe@db", "TOKEN_SOURCE={github-token}",
+		"DB_PASSWORD_SOURCE=tulpe", "PASSWORD_KEY_STORE=changeit9", "PASSWORD_TRUST_STORE=changeit9", "SHARED_SECRET_APP_STORE=tulpe",
+		"GITLAB_TOKEN_PROJECT=mK2vX8qLr5tZn0wY", "SECRET_KEY_STORAGE=5e8d1c7f0a2b4963")
 
 	// A key is a credential if its value looks random, unless it is public or only identifies something.
 	add(true, "Jwt/Key=a sentence that signs tokens", "JWT_KEY=tulpe", "APP_KEY=mK2vX8qLr5tZn0wY", "maps/key2=5e8d1c7f0a2b4963",

@@ -33,7 +33,8 @@ function isPasswordField(words, value) {
   const isPassword = matches('passwordName', words)
   if (!(isKey || isPassword) || matches('descriptiveName', words)) return false
   if (matches('numericPassword', `${words}=${value}`)) return true
-  return (isPassword || matches('randomValue', value)) && !isTextForUsers(words, value) &&
+  const needsRandom = !isPassword || matches('placeName', words)
+  return (!needsRandom || matches('randomValue', value)) && !isTextForUsers(words, value) &&
     !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
 }
 

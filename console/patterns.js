@@ -42,12 +42,18 @@ export const descriptiveName = [
   /_(TYPE|MODE|METHOD|FORMAT|ALGO|ALGORITHM|POLICY|PATTERN|REGEX|VALIDATOR|BACKEND|PROVIDER)S?$/,
   /_(ISSUER|AUDIENCE|SCOPE|HEADER|PREFIX|FIELD|PARAM|VERSION|ENABLED|DISABLED|REQUIRED)S?$/,
   /_(TEXT|LABEL|TITLE|SUBJECT|MESSAGE|HINT|PROMPT|PLACEHOLDER|TEMPLATE|ERROR)S?$/,
-  // Where a credential is kept, what processes it, and how long it lasts.
-  /_(STORE|STORAGE|LOCATION|SOURCE|PROJECT|NAMESPACE|BUCKET|TABLE|MOUNT|SECRETS?_MANAGER)S?$/,
-  /_(HASHER|ENCODER|ENCODING|GENERATOR|DRIVER|ENGINE|ADAPTER|HANDLER|CLASS|STRATEGY|SCHEME|KIND)S?$/,
+  // What processes a credential, and how long it lasts.
+  /_(HASHER|ENCODER|ENCODING|GENERATOR|CLASS|STRATEGY|SCHEME|KIND)S?$/,
   /_(EXPIRES_(IN|AT|AFTER)|DURATION|VALIDITY|WINDOW)$/,
   // The addresses of a message about a credential.
   /_(FROM|FROM_(ADDRESS|E?MAIL)|REPLY_TO|(RESET|RECOVERY)_(E?MAIL|SENDER|E?MAIL_SENDER))$/,
+]
+
+// Names that say where a credential is kept, unless the value looks random. These endings can also
+// identify its owner, as in PASSWORD_KEY_STORE, so they must directly follow the credential.
+export const placeName = [
+  /_(PASSWORD|SECRET|TOKEN|CREDENTIAL|(API|SECRET)_?KEY)S?(_MANAGER|_RESET)?_(STORE|STORAGE|LOCATION|PROJECT|NAMESPACE|BUCKET|TABLE|MOUNT|DRIVER|ENGINE|ADAPTER|HANDLER)S?$/,
+  /_SECRETS?_MANAGER$/,
 ]
 
 // Values that are credentials, whatever their name.
