@@ -62,6 +62,7 @@ func TestParseEnvFile(t *testing.T) {
 	t.Parallel()
 	for _, c := range loadEnvCases(t) {
 		settings, notes, err := parseEnvFile(c.file, maxFileValues)
+		notes = append(notes, mixedQuoteNotes(settings)...)
 		values := map[string]string{}
 		for _, s := range settings {
 			values[s.name] = s.value

@@ -48,6 +48,7 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 		f, err = parseConsulExport(ns, text)
 	default:
 		f.settings, f.notes, err = parseEnvText(whole, maxFileValues)
+		f.notes = append(f.notes, mixedQuoteNotes(f.settings)...)
 	}
 	if err != nil {
 		return f, err
