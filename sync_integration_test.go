@@ -363,7 +363,10 @@ func (s *kubeScene) wantSamePods(uids []string, want kubeData) {
 func (s *kubeScene) change(wantCode int, pattern, line string) {
 	s.t.Helper()
 	words := strings.Fields(line)
-	args := slices.Concat([]string{words[0], s.ns, "-wait", "3m"}, words[1:])
+	args := slices.Concat([]string{words[0], s.ns}, words[1:])
+	if !slices.Contains(args, "-wait") {
+		args = append(args, "-wait", "3m")
+	}
 	start := time.Now()
 	code, stdout, stderr := s.run("", args...)
 	s.t.Logf("%s: %v", line, time.Since(start).Round(100*time.Millisecond))
