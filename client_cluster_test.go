@@ -314,6 +314,7 @@ func timeOutDial(r *http.Request) (*http.Response, error) {
 func useNewHost(t *testing.T, hasLogin bool, addresses ...string) {
 	t.Helper()
 	useOwnHome(t)
+	t.Chdir(t.TempDir()) // a server in ./data, as from the README, would replace the login
 	t.Setenv("CONFMAN_URL", strings.Join(addresses, ","))
 	if !hasLogin {
 		return
