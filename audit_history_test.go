@@ -207,6 +207,7 @@ func TestCopyFrom(t *testing.T) {
 	t.Parallel()
 	r, c := seededRand(t), sharedSingle(t)
 	n := c.leader()
+	var first string
 	for i := range 30 {
 		for _, ns := range []string{"from-a", "from-b"} {
 			for range 3 {
@@ -223,7 +224,10 @@ func TestCopyFrom(t *testing.T) {
 		}
 		before := n.request(t, "GET", "/api/v1/namespaces/from-a", "").header.Get("Etag")
 		before = strings.Trim(before, `"`)
-		query := "?from=" + []string{"from-b", "from-a@0", "from-a@" + before}[i%3]
+		if i == 0 {
+			first = before
+		}
+		query := "?from=" + []string{"from-b", "from-a@" + first, "from-a@" + before}[i%3]
 		want := decodeDiff(t, n.request(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
 		n.request(t, "PUT", "/api/v1/config/from-a"+query, "")
 		got := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))

@@ -17,14 +17,17 @@ type transition struct {
 	before, after *string
 }
 
-// findRenames returns, for each key that one write creates by a rename, the keys that it may have
-// been. Equal values can be a coincidence, and for empty ones they usually are.
+// findRenames returns, for each key that one write creates by a rename, the sorted keys that it may
+// have been. Equal values can be a coincidence, and for empty ones they usually are.
 func findRenames(write []transition) map[string][]string {
 	deleted := map[string][]string{} // by value
 	for _, t := range write {
 		if t.after == nil && t.before != nil && *t.before != "" {
 			deleted[*t.before] = append(deleted[*t.before], t.key)
 		}
+	}
+	for _, keys := range deleted {
+		slices.Sort(keys)
 	}
 	renames := map[string][]string{}
 	for _, t := range write {
@@ -76,26 +79,36 @@ func (v *view) movedValues(ns string, changes []change) map[string]string {
 	return moved
 }
 
-// A renameCache memoizes findRenames for the revisions of one namespace.
-type renameCache map[uint64]map[string][]string
+// loggedRenames are the renames of one revision, except those whose value has been redacted.
+type loggedRenames struct {
+	candidates map[string][]string // see findRenames
+	mayLackOne bool                // a deleted key has been redacted, and no created key accounts for it
+}
 
-// get returns the renames of a revision, except those whose value has been redacted.
-func (c renameCache) get(v *view, ns string, rev uint64) map[string][]string {
+// A renameCache memoizes the renames of the revisions of one namespace.
+type renameCache map[uint64]loggedRenames
+
+func (c renameCache) get(v *view, ns string, rev uint64) loggedRenames {
 	if renames, ok := c[rev]; ok {
 		return renames
 	}
 	var write []transition
+	unpaired := 0
 	for e := range v.eventsBackward(ns, revisionEnd(rev)) {
 		if e.id.Rev != rev {
 			break
 		}
-		ev := e.event()
-		isRedacted := ev.Redacted.OldValue || ev.Redacted.NewValue
-		if strings.HasPrefix(ev.Action, "config.") && !isRedacted {
+		switch ev := e.event(); {
+		case !strings.HasPrefix(ev.Action, "config."):
+		case !ev.Redacted.OldValue && !ev.Redacted.NewValue:
 			write = append(write, transition{ev.Key, ev.OldValue, ev.NewValue})
+		case ev.NewValue == nil:
+			unpaired++
+		case ev.OldValue == nil:
+			unpaired--
 		}
 	}
-	c[rev] = findRenames(write)
+	c[rev] = loggedRenames{findRenames(write), unpaired > 0}
 	return c[rev]
 }
 
@@ -133,10 +146,14 @@ type lineage struct {
 	reused []string // former names that have been written since, or that a revert will restore
 	later  []string // what the key was renamed to
 
+	// The keys that a revision has deleted with the same value, if there are several. At most one is a former name.
+	ambiguous []string
+
 	hasCurrent bool // the current value of the key was stored under a former name
 }
 
-// lineage follows the renames of a key. It cannot follow one whose value has been redacted.
+// lineage follows the renames of a key. It cannot follow one whose value has been redacted, and does
+// not follow one that has several candidates, because a redaction would destroy the history of other settings.
 func (v *view) lineage(ns, key string) (l lineage) {
 	renames := renameCache{}
 	var creations []*eventRecord // to follow
@@ -148,8 +165,8 @@ func (v *view) lineage(ns, key string) (l lineage) {
 			creations = append(creations, e)
 			continue
 		}
-		for name, old := range renames.get(v, ns, e.id.Rev) {
-			if slices.Contains(old, key) {
+		for name, old := range renames.get(v, ns, e.id.Rev).candidates {
+			if _, found := slices.BinarySearch(old, key); found {
 				l.later = append(l.later, name)
 			}
 		}
@@ -166,7 +183,13 @@ func (v *view) lineage(ns, key string) (l lineage) {
 		}
 		isFollowed[e.id] = true
 		created := e.event()
-		for _, name := range renames.get(v, ns, e.id.Rev)[created.Key] {
+		logged := renames.get(v, ns, e.id.Rev)
+		candidates := logged.candidates[created.Key]
+		if len(candidates) > 1 || logged.mayLackOne {
+			l.ambiguous = append(l.ambiguous, candidates...)
+			continue
+		}
+		for _, name := range candidates {
 			if v.modRevision(ns, name) == e.id.Rev && !v.isDueBack(ns, name, created.Key, reverts) {
 				deletedAt[name] = e.id.Rev
 				l.hasCurrent = l.hasCurrent || *created.NewValue == current
@@ -185,8 +208,10 @@ func (v *view) lineage(ns, key string) (l lineage) {
 		return cmp.Or(cmp.Compare(deletedAt[a], deletedAt[b]), cmp.Compare(a, b))
 	})
 	l.reused = withoutStrings(uniqueStrings(l.reused), append([]string{key}, l.former...))
-	l.later = withoutStrings(uniqueStrings(l.later), slices.Concat(l.former, l.reused))
+	l.ambiguous = withoutStrings(uniqueStrings(l.ambiguous), slices.Concat([]string{key}, l.former, l.reused))
+	l.later = withoutStrings(uniqueStrings(l.later), slices.Concat(l.former, l.reused, l.ambiguous))
 	slices.Sort(l.reused)
+	slices.Sort(l.ambiguous)
 	slices.Sort(l.later)
 	return l
 }

@@ -194,7 +194,7 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 	return nil
 }
 
-// resolveSecrets replaces the file's placeholders with the stored secrets.
+// resolveSecrets replaces the file's placeholders with the stored secrets and passwords.
 func (p *plan) resolveSecrets() error {
 	var overwritten []string
 	stored := namespaceData{entries: map[string]entry{}}
@@ -207,7 +207,7 @@ func (p *plan) resolveSecrets() error {
 		isSecret := isEncrypted(old.Value)
 		involvesSecret := isSecret || isEncrypted(value)
 		switch {
-		case value == redactedValue && isSecret:
+		case value == redactedValue && isHiddenInExport(key, old.Value):
 			p.desired[key] = old
 		case value == redactedValue:
 			p.missingSecrets = append(p.missingSecrets, key)

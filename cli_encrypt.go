@@ -133,8 +133,11 @@ func (c *cli) encryptFlatFile(ctx context.Context, f importFile, current namespa
 	parsed.isEdited = prune
 	stored := current.typedValues()
 	resolved, err := parsed.resolve(stored, prune)
-	if err == nil {
-		err = file.plan(resolved, stored, prune) // refuse a file before any prompt
+	if err == nil { // refuse a file before any prompt
+		listed := resolved
+		listed.values = maps.Clone(resolved.values)
+		maps.DeleteFunc(listed.values, func(_ string, v typedValue) bool { return v.Value == redactedValue }) // see classifySecrets
+		err = file.plan(listed, stored, prune)
 	}
 	if err != nil {
 		return file, describeProblem(err)
@@ -182,7 +185,7 @@ func checkNewKeys(inFile, stored int) error {
 
 // confirmLostTypes asks about a result of lostTypes.
 func (c *cli) confirmLostTypes(finding string) error {
-	if c.isInsistent() {
+	if c.yes || c.now { // a kill switch must not stop for a doubt
 		return nil
 	}
 	return askToProceed(finding, "Store the text?", "correct the value, or add -y to store it as a string")
@@ -209,7 +212,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if err := cmp.Or(checkSizes(file.values), checkRecipients(file.values)); err != nil {
 		return nil, err
 	}
-	accepted, err := c.offerEncryption(ctx, file, ns, selected)
+	accepted, err := c.askAboutSecrets(ctx, file, ns, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +220,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
 	asParsed := file.restoreAsWritten(selected)
-	replacements, plaintexts, err := c.classifySecrets(ns, file.values, file.existing, selected)
+	replacements, plaintexts, err := c.classifySecrets(ns, file, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -248,6 +251,11 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		}
 	}
 
+	for name := range plaintexts {
+		if err := c.addMarked(ctx, file.exposed, file.stored[name], recipients); err != nil {
+			return nil, err
+		}
+	}
 	encrypted, err := recipients.encryptAll(plaintexts, file.labels(recipients, plaintexts, asParsed))
 	if err != nil {
 		return nil, err
@@ -255,6 +263,57 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	maps.Copy(replacements, encrypted)
 	warnf("%s: %s", recipients, joinKeys(slices.Sorted(maps.Keys(plaintexts))))
 	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
+}
+
+// askAboutSecrets is confirmBlanks and offerEncryption. -y answers both, so a script learns of both.
+func (c *cli) askAboutSecrets(ctx context.Context, file encryptedFile, ns string, selected secretSelection) (accepted []string, err error) {
+	refusal := c.confirmBlanks(file)
+	if refusal != nil && isInteractive() {
+		return nil, refusal
+	}
+	accepted, err = c.offerEncryption(ctx, file, ns, selected)
+	return accepted, errors.Join(refusal, err)
+}
+
+// confirmBlanks asks before a blank replaces a secret. That is usually an unset variable or the output of
+// a failed command, and no later output reveals it.
+func (c *cli) confirmBlanks(file encryptedFile) error {
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(file.values)) {
+		old := file.existing[name]
+		erases := isEncrypted(old) && typedValue{file.values[name], file.types[name]}.isBlank()
+		if erases && !tryDecrypt(typedValue{Value: old}).isBlank() {
+			names = append(names, name)
+		}
+	}
+	if names == nil || c.yes {
+		return nil
+	}
+	return askToProceed("these secrets would become blank: "+joinKeys(names), "Erase them?",
+		"check for an unset variable or an empty file, or add -y to erase them")
+}
+
+func (v typedValue) isBlank() bool { return strings.TrimSpace(v.text()) == "" }
+
+// addMarked adds the value of old to x, if that is a secret which is due for rotation. A user who cannot
+// decrypt it can still read any plaintext in the key's history.
+func (c *cli) addMarked(ctx context.Context, x exposedValues, old entry, to recipientSet) error {
+	if !isEncrypted(old.Value) || !readLabel(old.Value).reencrypted(to.ns, to.publicKeys()).mustRotate {
+		return nil
+	}
+	if plaintext, err := decryptSecret(old.Value); err == nil {
+		x.add(old.Key, plaintext)
+		return nil
+	}
+	const maxEvents = 1000
+	count := 0
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: to.ns, key: old.Key, pageSize: "1000"}) {
+		if count++; err != nil || count > maxEvents {
+			return err
+		}
+		x.add(old.Key, *cmp.Or(e.OldValue, new("")))
+	}
+	return nil
 }
 
 // checkSizes refuses a value that no server accepts, before the search for passwords spends seconds on it.
@@ -365,9 +424,8 @@ func checkRecipientList(list string) error {
 
 // classifySecrets returns the existing ciphertexts of unchanged secrets, and the plaintexts that
 // must be encrypted.
-func (c *cli) classifySecrets(ns string, values, existing map[string]string, selected secretSelection) (
-	unchanged, plaintexts map[string]string, err error,
-) {
+func (c *cli) classifySecrets(ns string, file encryptedFile, selected secretSelection) (unchanged, plaintexts map[string]string, err error) {
+	values, existing := file.values, file.existing
 	for _, name := range selected.names {
 		if _, ok := values[name]; !ok {
 			return nil, nil, usageErrorf("the input has no setting %s to encrypt; use -secret alone to encrypt all settings",
@@ -387,7 +445,9 @@ func (c *cli) classifySecrets(ns string, values, existing map[string]string, sel
 		case keepsCiphertext(ns, old, value):
 			unchanged[name] = old
 		case value == redactedValue:
-			return nil, nil, placeholderError{ns, name, c.setSecretCommand(ns, name)}
+			if !isHiddenInExport(file.stored[name].Key, old) {
+				return nil, nil, placeholderError{ns, name, c.setSecretCommand(ns, name)}
+			}
 		case isEncrypted(old) || isSelected(name):
 			plaintexts[name] = value
 			if old != "" && !isEncrypted(old) {
@@ -402,7 +462,7 @@ func (c *cli) classifySecrets(ns string, values, existing map[string]string, sel
 type placeholderError struct{ ns, name, suggestion string }
 
 func (e placeholderError) Error() string {
-	return fmt.Sprintf(`%s is not an existing secret, so %s is not a valid value; run "%s", `+
+	return fmt.Sprintf(`%s is not an existing secret or password, so %s is not a valid value; run "%s", `+
 		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.suggestion)
 }
 
@@ -462,7 +522,11 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 			old := file.existing[name]
 			return !looksLikePassword(name, old) || stubPassword.MatchString(old)
 		}
-		if !slices.ContainsFunc(names, isNewLeak) || c.isInsistent() {
+		mustAsk := func(name string) bool {
+			isExcused := c.now && mayBeKillSwitch(file.values[name])
+			return isNewLeak(name) && !isExcused
+		}
+		if c.yes || !slices.ContainsFunc(names, mustAsk) {
 			warnf("not encrypting values that look like passwords: %s; %s", list, advice)
 			return nil, nil
 		}
@@ -489,10 +553,6 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 
 // stubPassword matches the words that stand in for a password until the real one is known.
 var stubPassword = regexp.MustCompile(`(?i)^(todo|tbd|fixme|(change|replace)[-_ ]?me|placeholder|dummy|example|x+)$`)
-
-// isInsistent reports whether a write must not stop for a doubt about its values. -now counts, because a
-// kill switch such as PASSWORD_RESET=paused can look like a password.
-func (c *cli) isInsistent() bool { return c.yes || c.now }
 
 // askToProceed returns nil if the user accepts a finding at a prompt. A question that cannot be asked is
 // an error, which ends in advice.

@@ -185,7 +185,7 @@ func (r recipientSet) encryptAll(values map[string]string, labels map[string]lab
 		if encrypted[name], err = encryptWithLabel(r.keys, l, values[name]); err != nil {
 			return nil, fmt.Errorf("cannot encrypt %s: %w", name, err)
 		}
-		if strings.TrimSpace(typedValue{values[name], l.typ}.text()) == "" {
+		if (typedValue{values[name], l.typ}).isBlank() {
 			empty = append(empty, name)
 		}
 	}

@@ -864,6 +864,20 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.waitText("HOST", "#outcomes")
 	})
 
+	tm.run(t, "redaction after an ambiguous rename", func(d *desk) {
+		d.anaWrites(d.prod, `{"TWIN":"db"}`)
+		d.anaWrites(d.prod, `{"HOST":null,"TWIN":null,"SERVER":"db"}`)
+		d.anaWrites(d.prod, `{"SERVER":"db2"}`)
+		d.visit("#/" + d.prod + "/SERVER")
+		d.click("Redact past values…")
+		d.confirm()
+		d.waitText("HOST, TWIN", "#outcomes")
+		isOtherRedaction := func(e eventDoc) bool { return e.Action == actionRedact && e.Key != "SERVER" }
+		if slices.ContainsFunc(d.n.auditLog(d.t, d.prod), isOtherRedaction) {
+			d.t.Error("redacted a key that may be another setting")
+		}
+	})
+
 	// Each of these returns what a redaction of POOL now affects too.
 	for name, write := range map[string]func(d *desk) string{
 		"proposal": func(d *desk) string { return d.n.propose(d.t, d.team.anaKey, d.prod, `{"POOL":"40"}`) },

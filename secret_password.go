@@ -20,18 +20,36 @@ func looksLikePassword(name, value string) bool {
 	if redact(value) == redactedValue {
 		return false
 	}
-	if isPasswordField(nameWords(name), value) || matchesList("passwordValue", value) {
-		return true
-	}
+	return isPasswordField(nameWords(name), value) || matchesList("passwordValue", value) ||
+		embeddedPasswords(value) != nil || hasField(value, isPasswordField)
+}
+
+// embeddedPasswords returns the passwords in the URLs and connection strings of a value.
+func embeddedPasswords(value string) (passwords []string) {
 	for _, slot := range patternLists["passwordSlot"]() {
 		for _, m := range slot.FindAllStringSubmatch(value, -1) {
 			if !matchesList("placeholder", m[1]) {
-				return true
+				passwords = append(passwords, m[1])
 			}
 		}
 	}
-	return hasField(value, isPasswordField)
+	return passwords
 }
+
+// mayBeKillSwitch reports whether a value that looks like a password could be a word that turns a feature
+// off, as in PASSWORD_RESET=paused. It is neither random nor a known kind of credential.
+func mayBeKillSwitch(value string) bool {
+	value = strings.TrimSpace(value)
+	isOneWord := !strings.Contains(value, " ") && strings.IndexAny(value, "{[") != 0 // a message may quote an ID
+	isRandomField := func(words, value string) bool { return isPasswordField(words, value) && matchesList("randomValue", value) }
+	isRandom := isOneWord && matchesList("randomValue", value) || hasField(value, isRandomField)
+	isPassword := func(embedded string) bool { return !matchesList("switchValue", embedded) }
+	return !isRandom && !matchesList("passwordValue", value) && !slices.ContainsFunc(embeddedPasswords(value), isPassword)
+}
+
+// isHiddenInExport reports whether -hide writes redactedValue in place of a stored value. Importing that
+// placeholder keeps exactly these values.
+func isHiddenInExport(key, value string) bool { return isEncrypted(value) || looksLikePassword(key, value) }
 
 // mayBePassword reports whether a preview should hide a setting's value. It accepts many false
 // positives, because previews end up in CI logs.

@@ -88,11 +88,6 @@ func (c *request) flatFile() (importFile, error) {
 		return f, err
 	}
 	values, types := f.values(), f.types()
-	for name, value := range values {
-		if value == redactedValue { // even if it is not selected, it would replace the secret
-			return f, placeholderProblem(name)
-		}
-	}
 	selected := c.query["key"]
 	if selected == nil {
 		selected = slices.Collect(maps.Keys(values))
@@ -102,6 +97,9 @@ func (c *request) flatFile() (importFile, error) {
 		value, ok := values[name]
 		if !ok {
 			return f, errBadRequest.quotef("cannot encrypt %s: the request has no value for it", truncate(name, 100))
+		}
+		if value == redactedValue { // it keeps the stored value
+			continue
 		}
 		isImport := c.query.Has("raw") && f.typ == ""
 		if err := checkDecrypted(name, value, ""); err != nil && isImport { // resolve sees only the result
@@ -255,7 +253,7 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 	exposed := exposedValues{}
 	err = c.s.store.view(func(v *view) error {
 		for r := range v.entriesByVariable(c.ns, names) {
-			exposed.add(r.name(), r.entry().Value)
+			v.addExposed(exposed, r.entry())
 		}
 		switch current := c.s.recipientsOf(v, c.ns); {
 		case current.Managed:
@@ -308,4 +306,20 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		}
 	}
 	return secrets, listRevision, nil
+}
+
+// addExposed adds the plaintext of a stored entry to x. A node cannot decrypt a secret that is marked for
+// rotation, so for that it adds the plaintext in the key's history.
+func (v *view) addExposed(x exposedValues, e *entry) {
+	x.add(e.Key, e.Value)
+	if !readLabel(e.Value).mustRotate {
+		return
+	}
+	var budget scanBudget
+	for past := range v.walkKeyBackward(e.Namespace, e.Key, revisionEnd(e.Revision), nil) {
+		x.add(e.Key, *cmp.Or(past.event().OldValue, new("")))
+		if !budget.take(past) {
+			return
+		}
+	}
 }

@@ -78,10 +78,10 @@ func TestServerSideEncryption(t *testing.T) {
 
 		// The placeholder of "export -hide" replaces no secret.
 		const refused = http.StatusUnprocessableEntity
-		send(n, "PATCH", ns+"?raw&seal", "LOG_LEVEL=debug\nTOKEN='(sealed)'\n", refused, "TOKEN")
-		send(n, "PATCH", ns+"?raw&seal&key=DB_PIN", "DB_PIN=h\nTOKEN='(sealed)'\n", refused, "TOKEN")
-		send(n, "PATCH", ns+"?raw&seal", `{"TOKEN":"(sealed)"}`, refused, "TOKEN")
-		send(n, "PATCH", ns+"?seal", `{"TOKEN":"(sealed)"}`, refused, "TOKEN")
+		send(n, "PATCH", ns+"?raw&seal", "LOG_LEVEL=debug\nNEW='(sealed)'\n", http.StatusConflict, "NEW")
+		send(n, "PATCH", ns+"?raw&seal&key=DB_PIN", "DB_PIN=h\nNEW='(sealed)'\n", http.StatusConflict, "NEW")
+		send(n, "PATCH", ns+"?raw&seal", `{"TOKEN":"(sealed)"}`, http.StatusOK, `"changed":0`)
+		send(n, "PATCH", ns+"?seal", `{"TOKEN":"(sealed)"}`, http.StatusOK, `"changed":0`)
 		send(n, "PUT", ns+"/TOKEN?raw&seal", "(sealed)", refused, "TOKEN")
 		batch := `{"changes":{"TOKEN":{"value":"(sealed)","seal":true}}}`
 		if resp := n.request(t, "POST", "/api/v1/batch/"+ns, batch); resp.status != refused {
@@ -190,7 +190,7 @@ func TestSecretPrompt(t *testing.T) {
 }
 
 // TestReplacementPrompts checks that import offers to replace a secret along with its user name, and
-// that set offers to encrypt what replaces a placeholder or a deleted secret.
+// that set offers to encrypt what replaces a placeholder or a deleted secret, and asks before a blank replaces one.
 func TestReplacementPrompts(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
@@ -212,6 +212,9 @@ func TestReplacementPrompts(t *testing.T) {
 	s.wantInTerminal(0, "2 changed", replyTo("DB_PASSWORD. Replace them?", "y\n"), "import", ns, "new.env")
 	want("DB_PASSWORD=new\nDB_USER=b\n")
 	s.wantInTerminal(0, "DB_PASSWORD='(sealed)'", nil, "get", ns)
+	s.wantInTerminal(1, "unset variable", replyTo("Erase them?", "\n"), "set", ns, "DB_PASSWORD=")
+	want("DB_PASSWORD=new\n")
+	s.wantInTerminal(0, "1 changed", replyTo("Erase them?", "y\n"), "set", ns, "DB_PASSWORD=")
 
 	s.okWithStderr("encrypted to", "word", "set", ns, "-secret", "SAFE")
 	s.mustRun("rm", ns, "SAFE")

@@ -58,8 +58,6 @@ export const placeName = [
 
 // Values that are credentials, whatever their name.
 export const passwordValue = [
-  // A connection string.
-  /\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]/,
   // Webhooks.
   /[?&](token|api_?key|access_token|secret|sig)=[\w%.-]{16}/,
   /hooks\.slack\.com\/(services|workflows|triggers)\/\w|discord(app)?\.com\/api\/webhooks\/\d/,
@@ -85,6 +83,8 @@ export const passwordSlot = [
   /:\/\/[^\s\/?#:"]*:([^\s\/@"]+)@/,
   /:([^\s\/@:"]+)@(?:tcp|unix)\(/,
   /\bjdbc:oracle:\w+:\w+\/([^\s@:]+)@/,
+  // A connection string, or a URL's query.
+  /\b(?:[Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?([^\s"'&;$<{*%][^\s"'&;,]*)/,
   // redis.conf, .netrc, .pgpass and SQL.
   /(?:^|\n|--)[ \t]*(?:requirepass|masterauth)[ \t]+(\S+)/,
   /\blogin\s+\S+\s+password\s+(\S+)/,
