@@ -41,7 +41,9 @@ func embeddedPasswords(value string) (passwords []string) {
 func mayBeKillSwitch(value string) bool {
 	value = strings.TrimSpace(value)
 	isOneWord := !strings.Contains(value, " ") && strings.IndexAny(value, "{[") != 0 // a message may quote an ID
-	isRandomField := func(words, value string) bool { return isPasswordField(words, value) && matchesList("randomValue", value) }
+	isRandomField := func(words, value string) bool {
+		return isPasswordField(words, value) && matchesList("randomValue", value)
+	}
 	isRandom := isOneWord && matchesList("randomValue", value) || hasField(value, isRandomField)
 	isPassword := func(embedded string) bool { return !matchesList("switchValue", embedded) }
 	return !isRandom && !matchesList("passwordValue", value) && !slices.ContainsFunc(embeddedPasswords(value), isPassword)
@@ -49,7 +51,9 @@ func mayBeKillSwitch(value string) bool {
 
 // isHiddenInExport reports whether -hide writes redactedValue in place of a stored value. Importing that
 // placeholder keeps exactly these values.
-func isHiddenInExport(key, value string) bool { return isEncrypted(value) || looksLikePassword(key, value) }
+func isHiddenInExport(key, value string) bool {
+	return isEncrypted(value) || looksLikePassword(key, value)
+}
 
 // mayBePassword reports whether a preview should hide a setting's value. It accepts many false
 // positives, because previews end up in CI logs.
