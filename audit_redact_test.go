@@ -448,7 +448,7 @@ func TestRedactRenamesModel(t *testing.T) {
 			if err := ts.st.view(func(v *view) (err error) { plan, err = v.redaction(ns, target); return err }); err != nil {
 				t.Fatal(err)
 			}
-			res := plan.result(*ts.apply(redactCommand(ns, plan.steps[0].request.Key, 1+r.IntN(3)))[0].redaction)
+			res := plan.result(*ts.apply(redactCommand(ns, plan.steps[0].args.Key, 1+r.IntN(3)))[0].redaction)
 			got = append(got, res.FormerNames...)
 			if res.Remaining == 0 {
 				break

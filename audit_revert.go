@@ -74,6 +74,36 @@ func (v *view) reverts(from uint64) iter.Seq[*revert] {
 	return parseEach(v.scan(bucketReverts, nil, uint64Bytes(from)), parseRevert)
 }
 
+func (v *view) hasReverts() bool {
+	for range v.scan(bucketReverts, nil, nil) {
+		return true
+	}
+	return false
+}
+
+// dueKeys returns the sorted keys that r would roll back, because they have not been written since.
+func (v *view) dueKeys(r *revert) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.Keys)), func(key string) bool { return v.modRevision(r.Namespace, key) != r.revision })
+}
+
+// keptKeys returns the sorted keys whose values keeping r makes permanent: those that are due, and those
+// that the revert of a later change would then restore.
+func (v *view) keptKeys(r *revert) []string {
+	cache := revertCache{}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.Keys)), func(key string) bool {
+		rev := v.modRevision(r.Namespace, key)
+		for rev != r.revision && cache.get(v, rev).covers(key) {
+			rev = cache[rev].Keys[key].Revision
+		}
+		return rev != r.revision
+	})
+}
+
+// keepsOnly reports whether keeping r would make no other keys than these permanent.
+func (v *view) keepsOnly(r *revert, keys []string) bool {
+	return len(withoutStrings(v.keptKeys(r), keys)) == 0
+}
+
 // activeReverts is like reverts, but omits those that can no longer have any effect because all
 // their keys have been overwritten or rolled back.
 func (v *view) activeReverts(from uint64) (active []*revert) {
@@ -299,7 +329,7 @@ func (b *batch) applyKeep(c *command) *result {
 	b.topics = append(b.topics, c.NS)
 	b.dirty[n.Path] = n // no key changes, so the namespace keeps its revision
 	value := fmt.Sprintf(`{"revision":%d}`, r.revision)
-	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &value})
+	b.addEvent(c, n, event{Action: actionKeep, Type: "json", NewValue: &value})
 	return &result{rev: b.state.Revision}
 }
 
@@ -347,15 +377,16 @@ func (s *server) proposeRevert(rev uint64) error {
 	return err
 }
 
-// listReverts responds with the pending reverts in the namespaces that the caller may read.
+// listReverts responds with the pending reverts in the namespaces that the caller may read, without the keys
+// that have been overwritten.
 func (s *server) listReverts(c *request) error {
 	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
-		for _, r := range v.activeReverts(p.fromRevision()) {
-			if !c.caller.can(roleReader, r.Namespace) {
+		for r := range v.reverts(p.fromRevision()) {
+			keys := v.dueKeys(r)
+			if len(keys) == 0 || !c.caller.can(roleReader, r.Namespace) {
 				continue
 			}
-			keys := slices.Sorted(maps.Keys(r.Keys))
-			item := pendingRevert{r.revision, r.Namespace, keys, formatTime(r.due), r.Actor, r.Comment}
+			item := pendingRevert{r.revision, r.Namespace, keys, formatTime(r.due), r.Actor, withoutTemporaryMark(r.Comment)}
 			if !p.add(string(uint64Bytes(r.revision)), marshalInTx(item)) {
 				return
 			}
@@ -373,47 +404,39 @@ func (s *server) cancelRevert(c *request) error {
 	if err := s.awaitReadIndex(c.r.Context(), noBarrier); err != nil {
 		return err
 	}
-	active, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })
+	var r *revert
+	var keys []string
+	err = s.store.view(func(v *view) error {
+		if r = v.revert(rev); r != nil {
+			keys = v.keptKeys(r)
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-
-	isActive := len(active) > 0 && active[0].revision == rev
-	if !isActive || !c.caller.can(roleReader, active[0].Namespace) {
+	if len(keys) == 0 || !c.caller.can(roleReader, r.Namespace) {
 		return noRevertError(rev)
 	}
-	ns := active[0].Namespace
-	if !c.caller.can(roleAdmin, ns) {
-		return errForbidden.errorf("admin role required for namespace %s", ns)
+	if !c.caller.can(roleAdmin, r.Namespace) {
+		return errForbidden.errorf("admin role required for namespace %s", r.Namespace)
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
-	if _, err := c.propose(c.newWrite(), &command{Op: opKeep, NS: ns, Revert: rev}); err != nil {
+	if err := c.keep(r.Namespace, rev, keys); err != nil {
 		return err
 	}
+	c.w.Header().Set(headerNote, fmt.Sprintf("now permanent in %s: %s", r.Namespace, truncate(joinKeys(keys), 2000)))
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// temporaryValues returns the keys that changes would set to their current value while a revert is
-// pending for them. Such a write is a no-op, so the revert still happens.
-func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
-	cache := revertCache{}
-	for _, ch := range changes {
-		r := v.record(bucketEntries, entryKey(ns, ch.Key))
-		if r == nil || ch.Value == nil {
-			continue
-		}
-		pending := cache.get(v, r.rev)
-		if !pending.covers(ch.Key) {
-			continue
-		}
-		e := r.entry()
-		if e.Value == *ch.Value && e.Type == ch.Type {
-			values = append(values, temporaryValue{ch.Key, pending.revision, formatTime(pending.due)})
-		}
-	}
-	return values
+// keep cancels the revert of a revision. Its event holds only that number, so its comment names the keys.
+func (c *request) keep(ns string, rev uint64, keys []string) error {
+	w := c.newWrite()
+	w.comment = appendMark(w.comment, "(keeps "+truncate(joinFirst(keys, maxNamedKeys), maxCommentLen)+")")
+	_, err := c.propose(w, &command{Op: opKeep, NS: ns, Revert: rev})
+	return err
 }
 
 // checkStaysTemporary refuses a permanent write that takes over the current values of keys in ns, if
@@ -429,7 +452,15 @@ func (v *view) checkStaysTemporary(w write, ns string, keys []string, extras *re
 		return nil
 	}
 
-	text := temporarySourceNote(ns, keys, pending(keys[0]).revision, w.caller.can(roleAdmin, ns))
+	keep := ""
+	if r := pending(keys[0]); w.caller.can(roleAdmin, ns) {
+		keep = keepAdvice(r.revision, v.keepsOnly(r, keys))
+	}
+	return refuseTemporarySource(w, keys, temporarySourceNote(ns, keys, keep), extras)
+}
+
+// refuseTemporarySource returns the error of checkStaysTemporary, or adds its note.
+func refuseTemporarySource(w write, keys []string, text string, extras *responseExtras) error {
 	if w.isDryRun() {
 		extras.addNote(codeTemporarySource, keys, text)
 		return nil
@@ -442,32 +473,35 @@ func (v *view) checkRenamesStayTemporary(w write, ns string, changes []change, e
 	return v.checkStaysTemporary(w, ns, slices.Collect(maps.Values(v.movedValues(ns, changes))), extras)
 }
 
-// copiedKeys returns the keys to which the changes of a copy give a value that the source still has.
-// An override counts if it is a secret, because it may be that value encrypted again.
-func (v *view) copiedKeys(source nsRevision, target string, changes []change) (keys []string) {
-	if source.ns == target { // a restore
-		return nil
-	}
+// checkCopyStaysTemporary is checkStaysTemporary for the changes of a copy from another namespace. A past
+// value keeps its deadline instead, unless it is a secret: a client cannot encrypt the value beneath it.
+func (v *view) checkCopyStaysTemporary(w write, source nsRevision, target string, changes []change, extras *responseExtras) error {
+	var copied, secrets []string
+	cache := revertCache{}
 	for _, ch := range changes {
-		r := v.record(bucketEntries, entryKey(source.ns, ch.Key))
-		if ch.Value == nil || r == nil || r.rev > source.rev {
+		if l, isResumed := w.resumed[ch.Key]; isResumed {
+			if ch.isSecret() || l.beneath.change(ch.Key).isSecret() || isEncrypted(v.valueOrEmpty(target, ch.Key)) {
+				secrets = append(secrets, ch.Key)
+				delete(w.resumed, ch.Key)
+			}
 			continue
 		}
-		value := r.entry().Value
-		w := v.keyWrite(target, ch)
-		isReencrypted := ch.isSecret() && w.oldEntry.Value != value
-		hasSourceValue := *ch.Value == value || isReencrypted
-		if hasSourceValue && !w.isNoop() {
-			keys = append(keys, ch.Key)
+		r := v.recordOrTombstone(entryKey(source.ns, ch.Key))
+		if r == nil || r.rev > source.rev || !cache.get(v, r.rev).covers(ch.Key) {
+			continue
+		}
+		// An override counts if it is a secret, because it may be the source's value encrypted again.
+		value, have := v.stateAt(source.ns, ch.Key, latestRevision), v.currentLifetime(target, ch.Key, cache)
+		isReencrypted := ch.isSecret() && !have.value.equal(value)
+		hasSourceValue := ch.Value == value.Value || ch.Value != nil && value.Value != nil && *ch.Value == *value.Value
+		hasEffect := !have.value.equal(ch.state()) || have.isTemporary() && w.decidesLifetime(ch.Key)
+		if (hasSourceValue || isReencrypted) && hasEffect {
+			copied = append(copied, ch.Key)
 		}
 	}
-	return keys
-}
-
-// addTemporary reports values that a write leaves to their pending reverts.
-func (e *responseExtras) addTemporary(values []temporaryValue, mayKeep bool) {
-	e.Temporary = values
-	for _, t := range values {
-		e.Notes = append(e.Notes, t.note(mayKeep))
+	if secrets != nil {
+		slices.Sort(secrets)
+		return refuseTemporarySource(w, secrets, temporarySourceNote(source.ns, secrets, ""), extras)
 	}
+	return v.checkStaysTemporary(w, source.ns, copied, extras)
 }

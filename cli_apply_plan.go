@@ -20,6 +20,7 @@ type plan struct {
 	restated       []change         // without differences, what -now repeats
 	missingSecrets []string         // placeholders in the file that match no stored secret
 	deleted        []string         // keys
+	unmanaged      []string         // the keys whose values the file does not state
 	programs       []runningProgram // the result of programsBeforeChange
 }
 
@@ -208,7 +209,7 @@ func (p *plan) resolveSecrets() error {
 		involvesSecret := isSecret || isEncrypted(value)
 		switch {
 		case value == redactedValue && isHiddenInExport(key, old.Value):
-			p.desired[key] = old
+			p.desired[key], p.unmanaged = old, append(p.unmanaged, key)
 		case value == redactedValue:
 			p.missingSecrets = append(p.missingSecrets, key)
 		case value != old.Value && involvesSecret:
@@ -231,7 +232,7 @@ func (p *plan) resolveRecipients() {
 	listed := splitRecipients(v.Value)
 	switch {
 	case isStored:
-		p.desired[recipientsKey] = old
+		p.desired[recipientsKey], p.unmanaged = old, append(p.unmanaged, recipientsKey)
 		stored := splitRecipients(old.Value)
 		if isListed && len(withoutStrings(listed, stored))+len(withoutStrings(stored, listed)) > 0 {
 			p.notef(`%s differs from the stored list, which is kept; use "confman share" and "confman unshare"`, recipientsKey)
@@ -273,7 +274,7 @@ func (p *plan) resolveOmitted(keys keySet) {
 		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
 	}
 	for _, key := range slices.Concat(secrets, shadowed, rules) {
-		p.desired[key] = p.existing[key]
+		p.desired[key], p.unmanaged = p.existing[key], append(p.unmanaged, key)
 	}
 }
 

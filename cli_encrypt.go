@@ -57,6 +57,8 @@ type encryptedFile struct {
 	asWritten      map[string]typedValue // what to encrypt instead of some values
 	retypesSecrets bool                  // a secret counts as changed if only its type differs
 
+	isNamed bool // the user has named each key, so it is not a file; see restateTemporary
+
 	// Set once the secrets are encrypted.
 	replacements map[string]string // see encryptSelected
 	changes      []change

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -825,15 +826,63 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.wantSaved("POOL: 20 > 50")
 	})
 
+	// wantTemporary checks which keys of production are due to revert.
+	wantTemporary := func(d *desk, want ...string) {
+		d.t.Helper()
+		var got []string
+		for _, item := range d.n.listAll(d.t, "/api/v1/reverts", url.Values{}) {
+			var r pendingRevert
+			if json.Unmarshal(item, &r); r.Namespace == d.prod {
+				got = append(got, r.Keys...)
+			}
+		}
+		if !slices.Equal(got, want) {
+			d.t.Fatalf("got reverts for %q, want %q", got, want)
+		}
+	}
+
 	tm.run(t, "equal change that is temporary", func(d *desk) {
-		d.anaWrites(d.dev, `{"POOL":"50"}`)
+		d.anaWrites(d.dev, `{"HOST":"db2"}`)
 		d.edit("POOL", "50")
-		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		d.anaWrites(d.prod+"?revert=1h", `{"HOST":"db2","POOL":"50"}`)
 		d.press("Ctrl+Enter")
 		d.waitText("POOL", "#dialog .callout.warning")
-		d.closeDialog()
-		d.promote(d.dev, "POOL")
-		d.waitText("POOL", "#dialog .callout.warning")
+		d.confirm()
+		wantTemporary(d, "HOST")
+		d.promote(d.dev, "HOST")
+		d.click("Review")
+		d.confirm()
+		wantTemporary(d)
+	})
+
+	tm.run(t, "keeping one setting, and then the rest", func(d *desk) {
+		d.anaWrites(d.prod+"?revert=15m", `{"HOST":"db2","POOL":"50","ZONE":null}`)
+		d.visit("#/" + d.prod + "/POOL")
+		d.doubleClick("Keep change", `$('save')?.disabled === false`)
+		d.waitText("still reverts: HOST, ZONE", "#dialog")
+		d.wantUnconfirmed()
+		d.confirm()
+		wantTemporary(d, "HOST", "ZONE")
+
+		d.visit("#/-/history/" + d.prod)
+		d.doubleClick("Keep change", `$('save')?.disabled === false`)
+		d.waitText("permanent: HOST, ZONE", "#dialog")
+		d.wantUnconfirmed()
+		d.confirm()
+		wantTemporary(d)
+		d.waitText("keeps HOST, ZONE")
+	})
+
+	tm.run(t, "undo over a temporary value", func(d *desk) {
+		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
+		d.anaWrites(d.prod, `{"POOL":"0"}`)
+		d.visit("#/-/history/" + d.prod)
+		d.click(fmt.Sprintf("Undo revision %d of %s", d.n.get(d.t, d.prod, "POOL").Revision, d.prod))
+		d.wantReview("POOL: 0 > 50")
+		d.waitText("still reverts", "#dialog")
+		d.waitGone("Duration")
+		d.confirm()
+		wantTemporary(d, "POOL")
 	})
 
 	tm.run(t, "rename and copy of a temporary value", func(d *desk) {

@@ -363,7 +363,7 @@ func TestScalingAllocations(t *testing.T) {
 			"recipients of a namespace": func() {
 				s.ServeHTTP(httptest.NewRecorder(), newAdminRequest(t.Context(), "/api/v1/namespaces/ns000001/recipients?stale"))
 			},
-			"undo": inStore(func(v *view) { v.undoChanges("web", 2) }),
+			"undo": inStore(func(v *view) { v.undoChanges("web", 2, newTestRestoration(v, "web", time.Now())) }),
 			"restore a key": inStore(func(v *view) {
 				v.copyChanges(nsRevision{"web", latestRevision}, nsRevision{"web", 1}, []string{"a"}, "", true)
 			}),
@@ -399,7 +399,8 @@ func TestImportOverRevert(t *testing.T) {
 	ts.apply(temporary)
 	var found []temporaryValue
 	allocs := testing.AllocsPerRun(1, func() {
-		found, _ = inView(ts.st, func(v *view) []temporaryValue { return v.temporaryValues("web", temporary.Changes) })
+		p := &pendingWrite{cmd: temporary}
+		found, _ = inView(ts.st, func(v *view) []temporaryValue { return v.scheduleNotes(p, v.schedule(p)).Temporary })
 	})
 	if len(found) != keys || allocs > 100*keys {
 		t.Errorf("found %d of %d keys with %v allocations, want at most 100 for each", len(found), keys, allocs)

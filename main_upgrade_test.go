@@ -5,6 +5,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -46,6 +47,33 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			c.converge()
 		}
 	}
+	c.verifyAuditLogs()
+}
+
+// TestTemporaryChangesDuringUpgrade checks that a node of the latest release derives the same state from the
+// patches that repeat or resume a temporary value, and that as the leader it refuses to repeat one.
+func TestTemporaryChangesDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, stableLeader)
+	old := c.nodes[2]
+	old.exe = releaseBinary(t, latestRelease)
+	for _, n := range c.nodes {
+		n.start()
+	}
+	c.waitReady()
+	playTemporaryChanges(t, c, c.nodes[:2], 12)
+
+	s := newShell(t, adminKey, c.nodes[0])
+	s.wantExit(0, "", "set web K=on OTHER=1 -revert 1h")
+	s.wantExit(0, "", "set web OTHER=1 -revert 1s")
+	c.leader().moveLeader(t, old)
+	s.wantExit(1, "", "set web K=on", "upgrade")
+	eventually(t, waitTimeout, func() error {
+		if _, exists := old.entriesByKey(t, "web")["OTHER"]; exists {
+			return errors.New("OTHER has not reverted")
+		}
+		return nil
+	})
 	c.verifyAuditLogs()
 }
 

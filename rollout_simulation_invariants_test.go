@@ -367,7 +367,7 @@ func (s *simulation) mayKeep(g *simGroup) bool {
 			case isBad && isBeyondRollback:
 				return true
 			case value == good[i].Values[key]:
-			case !g.isApp[i], s.lastWriteOf(good[i].Values[key]).isTemporary:
+			case !g.isApp[i]:
 				return true
 			case s.hasOldWrite(ref.ns, key, g.leader.Good[i]):
 				return true

@@ -219,8 +219,6 @@ func (ls layers) commandEnv() map[string]string {
 	return ls.output().env
 }
 
-func everyKey(string) bool { return true }
-
 // merge merges the keys of the layers that includes accepts.
 func (ls layers) merge(isDotnet bool, includes func(key string) bool) (*merger, error) {
 	m := &merger{isDotnet: isDotnet}

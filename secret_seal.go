@@ -75,7 +75,9 @@ func (c *request) sealBatch(batch batchWrite) (batchWrite, error) {
 		if err := c.checkValue(secret, "string"); err != nil {
 			return batch, asProblem(err).inField(key)
 		}
-		batch.Changes[key] = batchChange{Value: &secret, Type: "string", IfRevision: batch.Changes[key].IfRevision}
+		batch.Changes[key] = batchChange{
+			Value: &secret, Type: "string", IfRevision: batch.Changes[key].IfRevision, Restate: batch.Changes[key].Restate,
+		}
 	}
 	return batch, nil
 }

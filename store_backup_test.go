@@ -404,11 +404,11 @@ func TestRestoreKeepsReverts(t *testing.T) {
 	if list := s.mustRun("keep"); !strings.Contains(list, "DEBUG") || strings.Contains(list, "MAINTENANCE") {
 		t.Errorf("got the reverts\n%swant only that of DEBUG", list)
 	}
-	s.mustRun("keep", pending)
+	s.wantExit(0, "", "keep "+pending, "DEBUG")
 	s.wantExit(1, "", "keep "+pending)
 	s.wantExit(0, "", "get web", "MAINTENANCE=off", "DEBUG=on", "POOL=20")
 	s.mustRun("undo", "web", pending, "-y")
-	s.mustRun("undo", "web", fmt.Sprint(revert.Revision), "-y")
+	s.wantExit(0, "", fmt.Sprintf("undo web %d -y -revert 1h", revert.Revision))
 	s.wantExit(0, "", "get web", "MAINTENANCE=on", "DEBUG=off")
 }
 

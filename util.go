@@ -119,6 +119,8 @@ func withoutStrings(list, exclude []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return excluded[s] })
 }
 
+func everyKey(string) bool { return true }
+
 // containsAny reports whether list contains an element of wanted.
 func containsAny(list, wanted []string) bool {
 	return slices.ContainsFunc(wanted, func(s string) bool { return slices.Contains(list, s) })

@@ -15,13 +15,14 @@ import {isSealed} from './services.js'
  * @property {?import('./state.js').Entry} base  what the user saw at the first keystroke, or accepted in a conflict
  * @property {?Value} to      null deletes
  * @property {string} [pair]  the other key of a rename
+ * @property {boolean} [restates]  whether it repeats a temporary value, and so decides how long that lasts
  */
 
 /** Reports whether two entries, or their absence, are equal. */
 export const isSame = (a, b) => a?.value === b?.value && a?.type === b?.type
 
 /** An empty secret keeps the stored value. @param {Change} change */
-export const isUnchanged = ({base, to}) => to?.isSecret ? !to.value : isSame(base, to)
+export const isUnchanged = ({base, to, restates}) => to?.isSecret ? !to.value : !restates && isSame(base, to)
 
 /** Changes to one namespace that are saved as one revision, with the input of their review. */
 export class ChangeSet {

@@ -8,7 +8,7 @@ import {batchRequest, getEntry, getEntries, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
 import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
 import {ChangeSet, changesIn, pendingSets, pendingChange, isSame} from './changeset.js'
-import {on, canEdit, canWrite, watchUser, href} from './state.js'
+import {state, on, canEdit, canWrite, watchUser, href} from './state.js'
 import {isSealed, recipientsKey} from './services.js'
 import {count, listKeys, mono} from './format.js'
 import {$, h, patch} from './dom.js'
@@ -130,8 +130,8 @@ export async function reviewChanges(sets, plan = {}) {
     ...plan,
     title: [`Review ${count(changes.size, 'change')} to `, mono(ns)],
     input: inputHolder(sets),
-    request: batchRequest(ns,
-      all.map(([key, {base, to}]) => [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0}])),
+    request: batchRequest(ns, all.map(([key, {base, to, restates}]) =>
+      [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0, ...restates && {restate: true}}])),
     verb: deletions === changes.size ? 'Delete' : 'Save',
     isDestructive: deletions > 0,
     temporaryKeys,
@@ -175,17 +175,19 @@ async function resolveConflicts(sets, plan, error) {
 
   const isStored = key => !changes.has(key) ||
     !changes.get(key).to?.isSecret && isSame(theirs(key), changes.get(key).to)
-  const isDone = key => isStored(key) && isStored(changes.get(key).pair) // a deletion is only half of a rename
-  const settled = new Map(stale.filter(([key, {base}]) => isDone(key) || isSame(theirs(key), base)))
-  const equal = [...settled.keys()].filter(isDone)
+  const isEqual = key => isStored(key) && isStored(changes.get(key).pair) // a deletion is only half of a rename
+  const isTemporary = key => state.reverts.some(({namespace, keys}) => namespace === ns && keys.includes(key))
+  const isDone = key => isEqual(key) && !isTemporary(key)
+  const settled = new Map(stale.filter(([key, {base}]) => isEqual(key) || isSame(theirs(key), base)))
   for (const [set, own] of Map.groupBy(settled, ([key]) => holderOf(key))) {
-    set.put(own.map(([key, change]) => [key, isDone(key) ? null : {...change, base: theirs(key)}]))
+    set.put(own.map(([key, change]) =>
+      [key, isDone(key) ? null : {...change, base: theirs(key), restates: isEqual(key)}]))
   }
-  const reverting = equal.filter(key => revertOf(key, theirs(key)))
+  const equal = [...settled.keys()].filter(isEqual), reverting = equal.filter(isTemporary)
   const done = [
     equal.length > 0 && callout('info', 'Someone has already made your change to ', mono(listKeys(equal)), '.'),
     reverting.length > 0 && callout('warning', 'Their change to ', mono(listKeys(reverting)),
-      ' is temporary. To make it permanent, open the setting and click Keep change.'),
+      ' is temporary, so yours decides how long it lasts.'),
   ]
   const again = note => {
     Object.assign(inputHolder(sets) ?? {}, input)

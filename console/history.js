@@ -15,7 +15,7 @@ import {button, badge, callout, emptyState, filterField, pageHeader, revisionLin
 import {parseTime} from './time.js'
 import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
 import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
-  rollbackComment, isOverrideComment, isRollbackComment} from './services.js'
+  rollbackComment, isOverrideComment, isRollbackComment, isTemporaryComment, withoutTemporaryMark} from './services.js'
 import {ago, count, linkify, number} from './format.js'
 import {h, fill, patch, query, renderList} from './dom.js'
 
@@ -401,7 +401,8 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
   const isRollback = isRollbackComment(comment) // to undo it would store the bad values again
   const isOverride = isOverrideComment(comment)
-  const why = comment.slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
+  const why = withoutTemporaryMark(comment)
+    .slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
   const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canEdit(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
   const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
@@ -410,7 +411,7 @@ function changeItem(change, revert, showsNamespace, nameOf) {
     link,
     h('div.change-body',
       h('p.change-summary', h('b', actor), approverOf(change), isRollback && stateBadge('rolled-back'),
-        isOverride && badge('Rollout skipped', 'warning'),
+        isOverride && badge('Rollout skipped', 'warning'), isTemporaryComment(comment) && badge('Temporary'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
         why && h('span', linkify(why)),

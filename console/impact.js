@@ -133,7 +133,8 @@ const describeUnknown = isUnlisted => h('p.hint.warning',
  * @param {import('./review.js').Plan} plan
  */
 export function rolloutSection(plan, {onSkip, isSaving, isProposal}) {
-  const {ns, rows = [], request, isRecovery, isApproval, isStalled, delivers} = plan
+  const {ns, request, isRecovery, isApproval, isStalled, delivers} = plan
+  const rows = plan.rows?.filter(({isRestated}) => !isRestated) ?? [] // those reach no instance
   const failures = h('div.stack', {id: 'failed'}), impact = h('div.stack', {id: 'impact', role: 'status'})
   const urgent = h('div'), last = h('div')
   const skip = skipOffer(ns, {

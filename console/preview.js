@@ -7,7 +7,7 @@ import {isConfigEvent} from './store.js'
 import {quiet, configPath, send, previewWrite, get, findNote, ifMissing} from './api.js'
 import {callout, openDialog, cancelButton, submitButton} from './components.js'
 import {watchUser} from './state.js'
-import {isSealed, spellOverride} from './services.js'
+import {isSealed, spellMarks} from './services.js'
 import {ago, count, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -25,6 +25,8 @@ import {h} from './dom.js'
 
 /** Reviews the rows of a write's dry run. @type {(ns: string, plan: BatchPlan) => Promise<void>} */
 export const reviewBatch = (ns, plan) => reviewRows({input: {}, ...plan, ns}, () => previewBatch(ns, plan))
+
+const isDeletion = (/** @type {Row} */ {to, isRestated}) => !to && !isRestated
 
 const signatureOf = ({key, from, to}) => JSON.stringify([key, from?.revision, to?.value, to?.type])
 
@@ -54,7 +56,7 @@ export async function reviewRows(plan, load) {
       return openDialog({title, ns, body, actions: submitButton('Close')})
     }
     review({
-      isDestructive: rows.some(({to}) => !to), ...plan, ...preview, notes,
+      isDestructive: rows.some(isDeletion), ...plan, ...preview, notes,
       async onConflict() {
         const next = await loadCurrent()
         if (!next) return
@@ -103,11 +105,14 @@ async function previewBatch(ns, plan) {
   const forCLI = isCopy ? await rowsNeedingEncryption(ns, body) : []
   const exposed = query.from ? body.items.filter(exposesSecret) : []
   const skipped = new Set([...exposed, ...forCLI].map(({key}) => key))
-  const rows = skipRows(request, body.items, skipped).map(mapRow).filter(Boolean)
+  const restated = body.codedNotes?.filter(({code}) => code === 'restated') ?? []
+  const restatedRows = restated.flatMap(({keys}) => keys).map(key => ({key, from: null, to: null, isRestated: true}))
+  const rows = skipRows(request, [...body.items, ...restatedRows], skipped).map(mapRow).filter(Boolean)
   const lastRule = findNote(body, 'last-rule-removed'), temporary = findNote(body, 'temporary-source')
   const aboutSecrets = ['access-gained', 'access-lost', 'unlabelled', 'plaintext-refused']
     .map(code => findNote(body, code))
-  const moot = [lastRule, temporary, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
+  const aboutReverts = [...restated, findNote(body, 'revert-ended')] // they depend on the duration; see revertNotes
+  const moot = [lastRule, temporary, ...aboutReverts, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
   const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
   const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
   const left = body.left ?? []
@@ -122,6 +127,9 @@ async function previewBatch(ns, plan) {
       rows.length > 1 && h('p.muted', summarize(rows)),
     ],
     temporaryKeys: [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
+    keepNotes: restated.map(({text}) => text),
+    // With a duration, the write would take other values than those reviewed.
+    ...(findNote(body, 'temporary-resumed') || findNote(body, 'temporary-expired')) && {isPermanent: true},
     emptyText: left.length ? 'Nothing to undo.' : undefined,
     refusal: lastRule && lastRuleHelp(lastRule.keys),
   }
@@ -140,7 +148,7 @@ function skipRows(request, all, skipped) {
 }
 
 function summarize(rows) {
-  const deleted = rows.filter(({to}) => !to).length, size = count(rows.length, 'setting')
+  const deleted = rows.filter(isDeletion).length, size = count(rows.length, 'setting')
   if (deleted === rows.length) return `${size} will be deleted in one revision.`
   return [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
 }
@@ -164,7 +172,7 @@ export async function lastChanges(ns, keys) {
 
 export const describeChange = ({actor, key, newValue, timestamp, comment}) => [
   h('b', actor), newValue === null ? ' deleted ' : ' changed ', mono(key), timestamp && [' ', ago(timestamp)],
-  comment && ` (“${spellOverride(comment)}”)`,
+  comment && ` (“${spellMarks(comment)}”)`,
 ]
 
 /** Reports who last changed each key that an undo skips. */

@@ -35,9 +35,9 @@ const pageSize = 100
 const unfinished = new Map()
 
 /**
- * Returns a promotion for each source entry that would change the target. It uses the target's spelling
- * of the key. Its value is an empty secret if either side is a secret, or if the key is new and
- * secrets holds its variable name. sourceKeys includes those that are not promoted.
+ * Returns a promotion for each source entry that would change the target, or repeat a temporary value there.
+ * It uses the target's spelling of the key. Its value is an empty secret if either side is a secret, or if
+ * the key is new and secrets holds its variable name. sourceKeys includes those that are not promoted.
  * @returns {Promotion[]}
  */
 function planPromotion(sources, sourceKeys, targets, secrets) {
@@ -55,13 +55,19 @@ function planPromotion(sources, sourceKeys, targets, secrets) {
       const type = typeOf(isSealed(base?.value) ? base : source)
       return {...common, value: '', type, isSecret: true, isSecretChosen: true}
     }
-    return source.value === base?.value && source.type === base.type ? []
+    return source.value === base?.value && source.type === base.type && !revertOf(key, base) ? []
       : {...common, value: source.value, type: source.type}
   })
 }
 
 /** @param {Promotion} promotion */
-const isChange = ({value, type, base, isSecret}) => isSecret ? !!value : value !== base?.value || type !== base.type
+const restates = ({key, value, type, base}) => value === base?.value && type === base.type && !!revertOf(key, base)
+
+/** @param {Promotion} promotion */
+const isChange = promotion => {
+  const {value, type, base, isSecret} = promotion
+  return isSecret ? !!value : value !== base?.value || type !== base.type || restates(promotion)
+}
 
 /** Reports whether a promotion must remain a secret. @param {Promotion} promotion */
 const isLocked = ({source, base, isSecret}) => isSecret && (isSealed(source.value) || isSealed(base?.value))
@@ -150,8 +156,6 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
   const promotions = planPromotion(sources, new Set(all.map(({key}) => key)), targets, knownSecrets).map(planned =>
     ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
-  const planned = new Set(promotions.map(({source}) => source))
-  const unchanged = new Set(sources.filter(source => !planned.has(source)).map(({key}) => spellingID(key)))
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const notes = [
     failuresIn(from).some(isStopped) &&
@@ -160,8 +164,6 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
       keys.filter(key => pendingChange(from, key))),
     keysNote('warning', ['This ignores your unsaved changes in ', mono(to), ', and Keep as draft replaces them: '],
       promotions.map(({key}) => key).filter(key => pendingChange(to, key))),
-    keysNote('warning', ['Only temporarily the same in ', mono(to), ', unless you click Keep change there: '],
-      targets.filter(entry => unchanged.has(spellingID(entry.key)) && revertOf(entry.key, entry)).map(({key}) => key)),
     keysNote('info', ['Not in ', mono(from), ', so left unchanged: '], keys.filter(key => !present.has(key))),
   ]
   if (!promotions.length) {
@@ -175,7 +177,7 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
     const {key, source, base, value, type, isSecret} = promotion
     const isTemporary = temporary.has(source) && value === source.value
     const origin = isTemporary && {temporary: {ns: from, key: source.key, revision: source.revision}}
-    return [key, {base, to: {value, type, isSecret, ...origin}}]
+    return [key, {base, to: {value, type, isSecret, ...origin}, restates: restates(promotion)}]
   }), input)
   const forget = () => { for (const {key} of promotions) typed.delete(key) }
   const finish = () => {

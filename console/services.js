@@ -61,15 +61,26 @@ export const rollbackComment = 'Rolled back: '
 /** Ends the comment of a write that has skipped its rollout. */
 export const overrideComment = '(-now)'
 
+/** Ends the comment of a temporary change, except for overrideComment. */
+const temporaryComment = /(^| )\(-revert\)(?=( \(-now\))?$)/
+
+/** @param {string} comment */
+export const isTemporaryComment = comment => temporaryComment.test(comment)
+
+/** @param {string} comment */
+export const withoutTemporaryMark = comment => comment.replace(temporaryComment, '').trimStart()
+
 /** @param {string} comment */
 export const isRollbackComment = comment => comment.startsWith(rollbackComment)
 
 /** @param {string} comment */
 export const isOverrideComment = comment => comment.endsWith(overrideComment)
 
-/** Returns a comment with that mark in the words of the web UI. */
-export const spellOverride = comment =>
-  isOverrideComment(comment) ? comment.slice(0, -overrideComment.length) + '(rollout skipped)' : comment
+/** Returns a comment with its marks in the words of the web UI. */
+export function spellMarks(comment) {
+  const text = comment.replace(temporaryComment, '$1(temporary)')
+  return isOverrideComment(text) ? text.slice(0, -overrideComment.length) + '(rollout skipped)' : text
+}
 
 /** Counts the settings of a listed namespace, without its recipients. */
 export const settingCount = ({keys, hasRecipients}) => hasRecipients ? keys - 1 : keys

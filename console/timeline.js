@@ -44,7 +44,7 @@ function describeRevision(change) {
   const size = eventCount(change)
   const what = size > 1 ? `changed ${count(size, 'setting')}`
     : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
-  const why = comment && ` (${comment.replace(overrideComment, '-now')})`
+  const why = comment && ` (${comment.replace(overrideComment, '-now').replace('(-revert)', '-revert')})`
   return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${actor} ${what}${why}`
 }
 
