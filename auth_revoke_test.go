@@ -140,6 +140,34 @@ func TestRevokeNamesakes(t *testing.T) {
 	}
 }
 
+// TestRevokeWithoutClusterSecret checks which revocations warn that nodes may be refused.
+func TestRevokeWithoutClusterSecret(t *testing.T) {
+	t.Parallel()
+	keys := []edit{
+		withAPIKey("cm_admin", "admin", "admin"), withAPIKey("cm_later", "later", "admin"),
+		withAPIKey("cm_limited", "limited", "admin", "Namespaces", []string{"web"}), withAPIKey("cm_reader", "reader", "reader"),
+		withAPIKey("cm_expired", "expired", "admin", "NotAfter", "2001-01-01T00:00:00Z"),
+	}
+	wantNote := func(n *node, name string, want bool) {
+		t.Helper()
+		code, _, stderr := newShell(t, adminKey, n).run("", "key", "rm", name)
+		if code != 0 || strings.Contains(stderr, "Cluster.Secret") != want {
+			t.Errorf("%s: got exit code %d and %q, want 0 and a note = %t", name, code, stderr, want)
+		}
+	}
+	wantNote(startCluster(t, 1, keys...).nodes[0], "admin", false)
+
+	c := startCluster(t, 2, append(keys, plaintext, fastElections)...)
+	c.putAPIKey("stored", `{"role":"admin"}`)
+	for _, name := range []string{"admin", "limited", "reader", "expired", "stored"} {
+		wantNote(c.nodes[0], name, name == "admin")
+	}
+	c.stop()
+	c.configure(withConfig("Cluster", "Secret", clusterSecret))
+	c.start()
+	wantNote(c.nodes[0], "later", false)
+}
+
 // TestRevokeGeneratedKey checks that a server keeps the admin key that it has generated, although
 // another admin exists.
 func TestRevokeGeneratedKey(t *testing.T) {

@@ -11,6 +11,9 @@
 //
 // A proof is the hex HMAC-SHA256 of the listener's ID, a space and the challenge. Its key is the hex
 // digest of the API key, because a file may hold nothing else.
+//
+// Revoking that API key locks such a node out once its connections break, which may be months later. So
+// a member warns for as long as another one challenges it.
 
 package main
 
@@ -27,6 +30,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 )
 
 const (
@@ -34,6 +38,8 @@ const (
 
 	// maxAdmissionLine leaves room for a thousand proofs.
 	maxAdmissionLine = 64 << 10
+
+	admissionRecheckInterval = 2 * time.Second
 )
 
 var errUnknownCaller = errors.New("no node has the caller's address, and the two configuration files share no valid " +
@@ -64,9 +70,14 @@ func (c *peerConn) admit() error {
 // awaitAdmission is the dialer's side, for a connection to the node with the given ID.
 func (c *peerConn) awaitAdmission(id string) error {
 	reply := make([]byte, 1)
-	if _, err := io.ReadFull(c.Conn, reply); err != nil || reply[0] != challengeMark {
+	if _, err := io.ReadFull(c.Conn, reply); err != nil {
 		return err
 	}
+	if reply[0] != challengeMark {
+		c.network.challengedBy.Delete(id)
+		return nil
+	}
+	c.network.challengedBy.Store(id, true)
 	challenge, err := c.readAdmissionLine()
 	if err != nil {
 		return err
@@ -78,6 +89,48 @@ func (c *peerConn) awaitAdmission(id string) error {
 		return fmt.Errorf("%w after a challenge; node %s does not know this node's address, so set Cluster.Secret on every node", err, id)
 	}
 	return nil
+}
+
+// challengers returns the IDs of the members that have challenged this node in their latest handshake.
+func (n *raftNode) challengers() (ids []string) {
+	isMember := n.raft.Load() != nil && !n.members.removed.Load()
+	if !isMember || n.network.keyring.Load() != nil {
+		return nil
+	}
+	for _, id := range memberIDs(n.members.all()) {
+		if _, ok := n.network.challengedBy.Load(id); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// recheckAdmission repeats the handshake with each challenger until the node stops. A node that is new or
+// has moved keeps its first connections, although its address has since become that of a member.
+func (n *raftNode) recheckAdmission() error {
+	for pause := time.Duration(0); sleepContext(n.ctx, pause); pause = admissionRecheckInterval {
+		for _, id := range n.challengers() {
+			if conn, err := n.network.dial(n.ctx, "http", id); err == nil { // otherwise the last result stays
+				conn.Close()
+			}
+		}
+	}
+	return nil
+}
+
+// admissionWarnings reports that this node depends on an API key to reach other members.
+func (n *raftNode) admissionWarnings() []string {
+	ids := n.challengers()
+	if ids == nil {
+		return nil
+	}
+	return []string{"calls " + strings.Join(ids, ", ") + " from an unlisted address, which works only while their files share " +
+		"a valid admin API key; set Cluster.Secret on every node"}
+}
+
+// admitsByAPIKey reports whether the cluster has other nodes, and no secret with which to admit them.
+func (n *raftNode) admitsByAPIKey() bool {
+	return n.network.keyring.Load() == nil && len(memberIDs(n.members.known())) > 1
 }
 
 // readAdmissionLine returns the next line, without its newline. The sender waits for a reply, so the

@@ -54,6 +54,8 @@ type network struct {
 	rpcTransport     atomic.Pointer[http.Transport]
 	forwardTransport atomic.Pointer[http.Transport]
 
+	challengedBy sync.Map // has the ID of each node whose latest handshake had a challenge; see raft_admission.go
+
 	mu          sync.Mutex         // guards the fields below
 	handshaking []net.Conn         // unauthenticated inbound connections, oldest first
 	conns       map[*peerConn]bool // established connections
