@@ -87,7 +87,7 @@ func (c *smallCompany) setSecret(name, value string) {
 // backUp takes a backup, and copies it to the safe.
 func (c *smallCompany) backUp(name string) {
 	c.t.Helper()
-	c.server.root().run(c.blockWith("docs/first-week.md", "confman backup"))
+	c.server.root().run(c.blockWith("docs/recovery.md", "confman backup confman.backup"))
 	c.server.root().run("cp confman.backup /mnt/safe/" + name)
 }
 

@@ -148,6 +148,39 @@ func TestNodeIsAddedDuringUpgrade(t *testing.T) {
 	}
 }
 
+// TestReleaseWaitsForBackup checks that empty nodes of the release form no cluster with a node that has only
+// its daily backup, and that a leader of the release admits such a node.
+func TestReleaseWaitsForBackup(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, fastElections)
+	c.startWith(releaseBinary(t, latestRelease))
+	c.nodes[0].put(t, "app", "k", "saved")
+	holder, others := c.nodes[2], c.nodes[:2]
+	holder.awaitDailyBackup(1)
+	holder.stop()
+	holder.keepOnly(dailyBackupFile)
+	holder.exe = ""
+	holder.start()
+	c.waitReady()
+	if !strings.Contains(others[0].logOutput()+others[1].logOutput(), "demoting an empty node") {
+		t.Error("the leader has let an empty node keep its vote")
+	}
+
+	c.stop()
+	holder.keepOnly(dailyBackupFile)
+	holder.start()
+	for _, n := range others {
+		n.wipe()
+		n.start()
+	}
+	for _, n := range others {
+		n.waitForStatus(t, http.StatusServiceUnavailable, "node3 has data")
+	}
+	holder.followRestoreAdvice(t)
+	c.waitReady()
+	mustContain(t, newShell(t, adminKey, others[0]).mustRun("get", "app", "k"), "saved")
+}
+
 // TestChangelogFindsData runs the changelog's commands with the release that they are written for.
 func TestChangelogFindsData(t *testing.T) {
 	t.Parallel()

@@ -346,6 +346,14 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
+// absPath returns name as an absolute path, or unchanged if the working directory is unknown.
+func absPath(name string) string {
+	if abs, err := filepath.Abs(name); err == nil {
+		return abs
+	}
+	return name
+}
+
 // isDirLocked reports whether a running node is using the data directory.
 func isDirLocked(dir string) bool {
 	f, err := os.Open(filepath.Join(dir, dirLockFile))

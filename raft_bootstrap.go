@@ -7,7 +7,8 @@
 // everywhere, or to a cluster with data, whose leader must demote it first (membership.handleJoin).
 //
 // A new cluster forms only when every listed node responds and is empty, because a silent one may
-// hold the data. If every node has lost its directory, only Cluster.Join prevents a new cluster.
+// hold the data. Nor does one form while a node has a daily backup, which a file backup may have put
+// back. If every node has lost its whole directory, only Cluster.Join prevents a new cluster.
 //
 // Nodes do not bootstrap at the same instant, so each directory has a random number, its identity.
 // A node that bootstraps a cluster records the identities of the directories that were empty at the
@@ -103,13 +104,16 @@ type survey struct {
 	configured []string              // the IDs in Cluster.Nodes, including this node's
 	statuses   map[string]nodeStatus // by ID, for the configured nodes that responded
 	otherData  []string              // see findOtherData
+
+	self           string // this node's ID
+	restoreCommand string // restores this node's daily backup
 }
 
 // survey asks the configured nodes whether they have data.
 func (b *bootstrapper) survey() survey {
 	grace := max(bootstrapGrace, 3*b.node.electionTimeout())
 	cfg, configured := b.node.cfg, b.node.members.configured()
-	s := survey{joinOnly: cfg.join, configured: memberIDs(configured)}
+	s := survey{joinOnly: cfg.join, configured: memberIDs(configured), self: b.node.id, restoreCommand: cfg.dailyRestoreCommand()}
 	s.otherData = findOtherData(cfg.Storage.DataPath, s.configured)
 
 	// The order of these two lines matters. A node bootstraps before it dials its members, so if a
@@ -141,6 +145,51 @@ func (s survey) missingDataAdvice() string {
 		strings.Join(s.otherData, ", "))
 }
 
+// silentNodes returns the IDs of the configured nodes that have not responded.
+func (s survey) silentNodes() []string {
+	return slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
+}
+
+// backupAdvice says how to continue if any node has a daily backup and no data, or returns "". Only the
+// node with the newest file offers to restore it, because each restore creates a cluster of its own.
+func (s survey) backupAdvice() string {
+	var files []string
+	var holder string
+	var newest *orphanedBackup
+	for _, id := range s.configured {
+		backup := s.statuses[id].Backup
+		if backup == nil {
+			continue
+		}
+		files = append(files, backup.Path+" on "+id)
+		if newest == nil || backup.Revision > newest.Revision {
+			holder, newest = id, backup
+		}
+	}
+	if newest == nil {
+		return ""
+	}
+
+	restore := fmt.Sprintf(`stop this node, run "%s" as the server's user, and start it again`, s.restoreCommand)
+	if holder != s.self {
+		restore = fmt.Sprintf("use -restore on %s only, as its log describes", holder)
+	}
+	if newest.Revision == 0 {
+		restore = "that backup is damaged or unreadable, so put another copy in its place; to restore that, " + restore
+	} else {
+		restore = fmt.Sprintf("to restore revision %d, %s", newest.Revision, restore)
+	}
+	if silent := s.silentNodes(); len(silent) > 0 {
+		restore = fmt.Sprintf("waiting for %s, which may have the data; only if no node has it: %s", strings.Join(silent, ", "), restore)
+	}
+	startEmpty := "move each such file away and restart its node"
+	if s.joinOnly {
+		startEmpty = "remove -join and Cluster.Join, move each such file away, and restart every node"
+	}
+	return fmt.Sprintf("the data directory is empty, but a backup prevents a new cluster: %s; %s; to start empty instead, %s",
+		strings.Join(files, ", "), restore, startEmpty)
+}
+
 // A bootstrapAction is what an empty node does next.
 type bootstrapAction int
 
@@ -150,18 +199,30 @@ const (
 	bootstrapCluster                 // form a new cluster of all configured nodes
 )
 
+const unlistedClusterReason = "a node that is not in Cluster.Nodes considers this node a member of its cluster; " +
+	"list that cluster's nodes, or start the listed ones"
+
 // decide returns the next action and, unless that is to bootstrap, the reason.
 func (s survey) decide() (next bootstrapAction, reason string) {
+	backupAdvice := s.backupAdvice()
+	mayBootstrap := !s.joinOnly && backupAdvice == ""
 	peerBootstrapped := false
 	for _, id := range s.configured { // sorted, so that the reason is stable
 		r := s.statuses[id]
-		mustJoinFormation := r.Holds == holdsFormation && s.joinOnly
-		if r.Holds == holdsData || mustJoinFormation {
+		hasData := r.Holds == holdsData && r.Backup == nil // see guardBackup
+		mustJoinFormation := r.Holds == holdsFormation && !mayBootstrap
+		if hasData || mustJoinFormation {
 			return joinCluster, fmt.Sprintf("the data directory is empty, but node %s has data; waiting for the leader to admit this node", id)
 		}
 		if r.Holds == holdsFormation && r.Term > 0 { // the peer has started Raft
 			peerBootstrapped = true
 		}
+	}
+	if backupAdvice != "" {
+		if s.contacted { // that cluster has the data, so a restore would create a second one
+			return waitForPeers, unlistedClusterReason
+		}
+		return waitForPeers, backupAdvice
 	}
 	if s.joinOnly && len(s.configured) == 1 {
 		return waitForPeers, "the data directory is empty, and Cluster.Join keeps this server from starting without data; " +
@@ -177,14 +238,12 @@ func (s survey) decide() (next bootstrapAction, reason string) {
 		return waitForPeers, "started with -join; waiting for a response from a node in Cluster.Nodes that has data"
 	}
 	if s.contacted && !peerBootstrapped {
-		return waitForPeers, "a node that is not in Cluster.Nodes considers this node a member of its cluster; " +
-			"list that cluster's nodes, or start the listed ones"
+		return waitForPeers, unlistedClusterReason
 	}
 
 	if !allResponded {
-		silent := slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
 		return waitForPeers, fmt.Sprintf("the data directory is empty, and a new cluster needs every listed node: waiting for %s; %s",
-			strings.Join(silent, ", "), s.missingDataAdvice())
+			strings.Join(s.silentNodes(), ", "), s.missingDataAdvice())
 	}
 	// No node has older data. Any that has bootstrapped did so with the same members.
 	return bootstrapCluster, ""

@@ -502,6 +502,9 @@ func TestBootstrapDecision(t *testing.T) {
 	formed := nodeStatus{Holds: holdsFormation}           // bootstrapped, but Raft has not started
 	started := nodeStatus{Holds: holdsFormation, Term: 1} // dials the members of its cluster
 	data := nodeStatus{Holds: holdsData, Term: 1}
+	backup := func(revision uint64) nodeStatus {
+		return nodeStatus{Holds: holdsNothing, Backup: &orphanedBackup{Path: "/d/daily.backup", Revision: revision}}
+	}
 	for _, c := range []struct {
 		name     string
 		s        survey
@@ -526,7 +529,18 @@ func TestBootstrapDecision(t *testing.T) {
 		{"-join, one is silent", survey{joinOnly: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "has data"},
 		{"-join, one is bootstrapping", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
 		{"-join, one has data", survey{joinOnly: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
+		{"a backup", survey{}, []nodeStatus{backup(1)}, waitForPeers, "COMMAND"},
+		{"a backup with Join", survey{joinOnly: true}, []nodeStatus{backup(1)}, waitForPeers, "Cluster.Join"},
+		{"a damaged backup", survey{}, []nodeStatus{backup(0)}, waitForPeers, "damaged"},
+		{"a peer has a backup", survey{}, []nodeStatus{empty, empty, backup(1)}, waitForPeers, "on node3"},
+		{"a peer has a newer backup", survey{}, []nodeStatus{backup(1), backup(3), backup(2)}, waitForPeers, "on node2"},
+		{"equal backups", survey{}, []nodeStatus{backup(1), backup(1), backup(1)}, waitForPeers, "COMMAND"},
+		{"a backup, and one is silent", survey{}, []nodeStatus{backup(1), empty, {}}, waitForPeers, "waiting for node3"},
+		{"a backup, and one has data", survey{}, []nodeStatus{backup(1), backup(1), data}, joinCluster, "node3 has data"},
+		{"a backup, and the others have started", survey{}, []nodeStatus{backup(1), started, started}, joinCluster, "node2 has data"},
+		{"a backup, and dialed by an unlisted node", survey{contacted: true}, []nodeStatus{backup(1)}, waitForPeers, "not in Cluster.Nodes"},
 	} {
+		c.s.self, c.s.restoreCommand = "node1", "COMMAND"
 		c.s.statuses = map[string]nodeStatus{}
 		for i, r := range c.statuses {
 			id := fmt.Sprint("node", i+1)
@@ -641,4 +655,145 @@ func TestEmptyQuorumWaits(t *testing.T) {
 		n.waitForStatus(t, http.StatusServiceUnavailable, "node node3 has data")
 	}
 	c.stop()
+}
+
+// keepOnly deletes the files of a stopped node but for the given ones, as a file backup might put them back.
+func (n *node) keepOnly(names ...string) {
+	n.tb.Helper()
+	for _, path := range globIn(n.data, "*") {
+		if slices.Contains(names, filepath.Base(path)) {
+			continue
+		}
+		if err := os.RemoveAll(path); err != nil {
+			n.tb.Fatal(err)
+		}
+	}
+}
+
+// loseAllButBackups stores a key, waits for the daily backups, stops the cluster, and leaves only the
+// given files in each directory.
+func (c *cluster) loseAllButBackups(names ...string) {
+	c.tb.Helper()
+	c.nodes[0].put(c.tb, "app", "k", "saved")
+	for _, n := range c.nodes {
+		n.awaitDailyBackup(1)
+	}
+	c.stop()
+	for _, n := range c.nodes {
+		n.keepOnly(names...)
+	}
+}
+
+// followRestoreAdvice does what a node that waits beside its daily backup advises, in another directory.
+func (n *node) followRestoreAdvice(t *testing.T) {
+	t.Helper()
+	_, st, _ := n.status()
+	command := found(st.Reason, `run "(.* -restore .*?)"`)
+	if command == nil {
+		t.Fatalf("%s suggests no command: %q", n.id, st.Reason)
+	}
+	n.stop()
+	if code, _, stderr := runNode(t, t.TempDir(), strings.Fields(command[0])[1:]...); code != 0 {
+		t.Fatalf("%s: %s", command[0], stderr)
+	}
+	n.forgetOldCluster(t)
+	n.start()
+}
+
+// TestServerBesideBackup starts a single server on what a file backup has put back, and follows its advice.
+func TestServerBesideBackup(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.args = append(n.args, "-data", "data") // relative to its working directory
+	c.loseAllButBackups(dailyBackupFile, identityFile, usageFile)
+	saved := text(t, n.dailyBackup())
+
+	n.start()
+	n.waitForStatus(t, http.StatusServiceUnavailable, n.dailyBackup())
+	const advice = `daily\.backup.* -restore .*to start empty`
+	newShell(t, adminKey, n).waitForStatusOutput(1, `^node1 .*`+advice)
+	eventually(t, waitTimeout, func() error {
+		if found(n.logOutput(), `(level=WARN.*`+advice+`)`) == nil {
+			return errors.New("the log has no advice")
+		}
+		return nil
+	})
+	n.followRestoreAdvice(t)
+	c.waitReady()
+	s := newShell(t, adminKey, n)
+	mustContain(t, s.mustRun("get", "app", "k"), "saved")
+	s.waitForStatusOutput(0, `^node1 .* ok$`)
+
+	// Now that the directory has data, the same command must leave it alone.
+	n.stop()
+	if code, _, _ := runNode(t, c.dir, append(slices.Clone(n.args), "-restore", n.dailyBackup())...); code == 0 {
+		t.Error("-restore has replaced a node's data with its daily backup")
+	}
+
+	// A damaged file shows that there was data too. The node keeps waiting while a user replaces it.
+	n.keepOnly()
+	writeFile(t, n.dailyBackup(), saved[:len(saved)/2])
+	n.start()
+	n.waitForStatus(t, http.StatusServiceUnavailable, "damaged")
+	removeAll(t, n.dailyBackup())
+	s.waitForStatusOutput(1, `^node1 .*damaged`)
+	writeFile(t, n.dailyBackup(), saved)
+	n.waitForStatus(t, http.StatusServiceUnavailable, "revision 1")
+
+	removeAll(t, n.dailyBackup())
+	n.stop()
+	c.start()
+	if revision := c.converge().Revision; revision != 0 {
+		t.Errorf("without the file: got revision %d, want an empty server", revision)
+	}
+}
+
+// TestClusterBesideBackups starts three nodes, of which two have only their daily backup.
+func TestClusterBesideBackups(t *testing.T) {
+	slowTest(t)
+	t.Parallel()
+	c := startCluster(t, 3, fastElections)
+	c.loseAllButBackups(dailyBackupFile)
+	empty, first, second := c.nodes[0], c.nodes[1], c.nodes[2]
+	empty.wipe()
+	for _, n := range c.nodes {
+		n.start()
+	}
+	for _, n := range c.nodes {
+		n.waitForStatus(t, http.StatusServiceUnavailable, first.dailyBackup()+" on node2, "+second.dailyBackup()+" on node3")
+	}
+	newShell(t, adminKey, empty).waitForStatusOutput(1, `^node1 .*-restore`, `^node2 .*-restore`, `^node3 .*-restore`)
+
+	// The others join the restored node, with or without a backup of their own.
+	first.followRestoreAdvice(t)
+	c.waitReady()
+	s := newShell(t, adminKey, second)
+	mustContain(t, s.mustRun("get", "app", "k"), "saved")
+	s.waitForStatusOutput(0, `^node1 .* ok$`, `^node2 .* ok$`, `^node3 .* ok$`)
+
+	// A voter that has lost all but its backup rejoins.
+	second.stop()
+	second.keepOnly(dailyBackupFile)
+	second.start()
+	c.waitReady()
+	c.converge()
+
+	c.stop()
+	empty.wipe()
+	first.wipe()
+	second.keepOnly(dailyBackupFile)
+	for _, n := range c.nodes {
+		n.start()
+	}
+	for _, n := range c.nodes {
+		n.waitForStatus(t, http.StatusServiceUnavailable, "to start empty")
+	}
+	removeAll(t, second.dailyBackup())
+	second.stop()
+	second.start()
+	c.waitReady()
+	if revision := c.converge().Revision; revision != 0 {
+		t.Errorf("without the file: got revision %d, want an empty cluster", revision)
+	}
 }

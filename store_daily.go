@@ -1,8 +1,9 @@
 // This file holds the daily backup. Every node keeps one in its own directory, so that an ordinary
-// backup of the machine's files has a consistent copy. That needs no credential and no scheduler.
+// backup of the machine's files has a consistent copy. That needs no credential and no scheduler. The
+// node renews the file soon after a change (see backupPause), and daily without one.
 //
 // The file is the only state: its modification time is the schedule, and its revision shows which
-// redactions it predates. So a restart neither delays nor repeats a backup.
+// changes it predates. So a restart neither delays nor repeats a backup.
 
 package main
 
@@ -25,6 +26,10 @@ import (
 const (
 	backupInterval = 24 * time.Hour
 
+	// backupBytesPerMinute bounds what the copies of a changing store cost. A small one is copied a minute
+	// after the last time, so that the file seldom lacks a first import or a revocation.
+	backupBytesPerMinute = 1 << 20
+
 	// backupGrace is how late a backup may be before the node warns. deploy/alerts.yml and the cron
 	// line in the manual allow the same.
 	backupGrace = 2 * time.Hour
@@ -38,7 +43,8 @@ const (
 // A dailyBackup keeps the dailyBackupFile of a node current.
 type dailyBackup struct {
 	node   *raftNode
-	status atomic.Pointer[backupStatus] // nil before the first poll
+	status atomic.Pointer[backupStatus]   // nil before the first poll
+	orphan atomic.Pointer[orphanedBackup] // see findOrphan
 
 	// Only run uses these.
 	scannedFrom  uint64    // the file's revision at the latest poll
@@ -52,6 +58,7 @@ type backupStatus struct {
 	writtenAt time.Time // zero if the file is missing or damaged
 	dueSince  time.Time // when this process found the next one due, or zero
 	isExposed bool      // the file may hold a value that has since been removed
+	isAhead   bool      // the file has a higher revision than the store
 	failure   error     // of the latest attempt since dueSince
 }
 
@@ -110,13 +117,15 @@ func (b *dailyBackup) stagger() time.Duration {
 // poll returns the current status.
 func (b *dailyBackup) poll() (status backupStatus) {
 	saved, writtenAt, _ := b.inspect() // a file that cannot be read is due, and write reports the error
+	current := b.node.store.applied().Revision
 	if !writtenAt.IsZero() {
-		status.writtenAt, status.isExposed = writtenAt, b.hasRemovalAfter(saved)
+		status = backupStatus{writtenAt: writtenAt, isExposed: b.hasRemovalAfter(saved), isAhead: saved > current}
 	}
 	age := time.Since(writtenAt)
 	isOld := age >= backupInterval || age < -time.Minute // a time in the future is from a wrong clock
-	hasData := b.node.store.applied().Revision > 0
-	if !hasData || !isOld && !status.isExposed {
+	isBehind := saved < current && age >= backupPause(b.node.disk.stateSize.Load())
+	needsRenewal := current > 0 && (isOld || isBehind || status.isExposed)
+	if !needsRenewal && !status.isAhead { // write refuses a file that is ahead, and the node then warns
 		return status
 	}
 	status.dueSince = time.Now()
@@ -124,6 +133,11 @@ func (b *dailyBackup) poll() (status backupStatus) {
 		status.dueSince, status.failure = last.dueSince, last.failure
 	}
 	return status
+}
+
+// backupPause returns how old the file must be before a change to a store of the given size makes it due.
+func backupPause(size uint64) time.Duration {
+	return min(time.Duration(max(size/backupBytesPerMinute, 1))*time.Minute, backupInterval)
 }
 
 // hasRemovalAfter reports whether the audit log may have a redaction after the file's revision. It reads
@@ -202,6 +216,23 @@ func (b *dailyBackup) inspect() (revision uint64, writtenAt time.Time, _ error) 
 	return h.revision, info.ModTime(), nil
 }
 
+// An orphanedBackup is the daily backup in a directory without Raft state, as after a file backup has
+// put it back. It shows that the node had data, even if it is damaged.
+type orphanedBackup struct {
+	Path     string `json:"path"`     // absolute
+	Revision uint64 `json:"revision"` // 0 if the file is damaged or unreadable
+}
+
+// findOrphan describes the file of a node that has no Raft state, or returns nil. It remembers a file
+// until the process exits, so that no cluster forms while a user replaces it with another copy.
+func (b *dailyBackup) findOrphan() *orphanedBackup {
+	if _, err := os.Lstat(b.path()); !errors.Is(err, fs.ErrNotExist) {
+		revision, _, _ := b.inspect()
+		b.orphan.Store(&orphanedBackup{absPath(b.path()), revision})
+	}
+	return b.orphan.Load()
+}
+
 // write replaces the file, and returns the new one's revision.
 func (b *dailyBackup) write() (revision uint64, _ error) {
 	n := b.node
@@ -264,8 +295,8 @@ func (b *dailyBackup) unixTime() float64 {
 	return float64(b.writtenAt().Unix())
 }
 
-// warnings reports a backup that is overdue at now, with the reason. A node that has just started has
-// no reason yet, however old its file is.
+// warnings reports a backup that is overdue at now, or ahead of the store, with the reason. A node that
+// has just started has no reason yet, however old its file is.
 func (s *backupStatus) warnings(now time.Time) []string {
 	if s == nil || s.dueSince.IsZero() {
 		return nil
@@ -281,6 +312,8 @@ func (s *backupStatus) warnings(now time.Time) []string {
 		return []string{"has no daily backup from the last 26 hours: " + reason.Error()}
 	case s.isExposed:
 		return []string{"its daily backup may still hold a redacted value: " + reason.Error()}
+	case s.isAhead && s.failure != nil:
+		return []string{reason.Error()}
 	}
 	return nil
 }

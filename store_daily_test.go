@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -76,8 +77,7 @@ func TestDailyBackup(t *testing.T) {
 		n.awaitDailyBackup(1)
 	}
 
-	leader.put(t, "app", "k", "second")
-	c.converge()
+	// Without a change, only the age of a day makes a file due.
 	young, old := followers[0], followers[1]
 	young.ageDailyBackup(23 * time.Hour)
 	old.stop()
@@ -90,17 +90,16 @@ func TestDailyBackup(t *testing.T) {
 		}
 		return old.checkReady()
 	})
-	old.awaitDailyBackup(2)
-	leader.awaitDailyBackup(2)
 	old.awaitBackupAge(0)
+	leader.awaitBackupAge(0)
 	young.awaitBackupAge(23 * time.Hour)
-	if _, revision, err := young.readDailyBackup(); revision != 1 {
-		t.Errorf("a file of 23 hours: got revision %d (%v), want it unchanged", revision, err)
-	}
 	s.waitForStatusOutput(0, `^`+old.id+` .* ok$`)
 	mustContain(t, s.mustRun("status", "-json"), `"backupTime":"20`)
 
-	// The file alone keeps -restore out of a directory.
+	leader.put(t, "app", "k", "second")
+	young.awaitDailyBackup(2)
+
+	// The file alone keeps another backup out of a directory.
 	c.checkAndStop()
 	for _, name := range withoutStrings(globIn(old.data, "*"), []string{old.dailyBackup()}) {
 		removeAll(t, name)
@@ -109,7 +108,7 @@ func TestDailyBackup(t *testing.T) {
 		code, _, stderr = runNode(t, t.TempDir(), append(slices.Clone(old.args), "-restore", file)...)
 		return code, stderr
 	}
-	if code, stderr := restore(old.dailyBackup()); code == 0 || !fileExists(old.dailyBackup()) {
+	if code, stderr := restore(young.dailyBackup()); code == 0 || !fileExists(old.dailyBackup()) {
 		t.Fatalf("-restore into a directory with a backup: got exit code %d, %s", code, stderr)
 	}
 	if err := os.Rename(old.data, old.data+".old"); err != nil {
@@ -120,7 +119,31 @@ func TestDailyBackup(t *testing.T) {
 	}
 }
 
-// TestDailyBackupKeepsHigherRevision starts a server that has lost all but its backup.
+// TestDailyBackupFollowsChanges loses a new server two minutes after an import and a revocation.
+func TestDailyBackupFollowsChanges(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	key := c.putAPIKey("leaver", `{"role":"reader"}`)
+	n.awaitDailyBackup(1)
+	n.fillKeys(t, "app", 100, "v")
+	c.deleteAPIKey("leaver")
+	n.ageDailyBackup(2 * time.Minute)
+	content := n.awaitDailyBackup(c.converge().Revision)
+
+	n.kill()
+	saved := filepath.Join(t.TempDir(), "saved.backup")
+	writeFile(t, saved, string(content))
+	n.restore(t, saved)
+	n.forgetOldCluster(t)
+	c.start()
+	if got := len(n.entriesByKey(t, "app")); got != 100 {
+		t.Errorf("got %d keys, want 100", got)
+	}
+	awaitAccess(t, key, http.StatusUnauthorized, n)
+}
+
+// TestDailyBackupKeepsHigherRevision puts a backup back under a server that has already started empty.
 func TestDailyBackupKeepsHigherRevision(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -132,11 +155,12 @@ func TestDailyBackupKeepsHigherRevision(t *testing.T) {
 		t.Fatal(err)
 	}
 	saved := text(t, n.dailyBackup())
-	n.ageDailyBackup(27 * time.Hour)
 	c.start()
+	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .*daily\.backup has revision 2`)
 
 	n.put(t, "app", "k", "new")
-	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .*daily\.backup has revision 2`)
+	n.ageDailyBackup(27 * time.Hour)
+	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .*26 hours.*daily\.backup has revision 2.* at 1\b`)
 	if text(t, n.dailyBackup()) != saved {
 		t.Error("a lower revision has replaced the file")
 	}
@@ -215,6 +239,34 @@ func TestDailyBackupIsDue(t *testing.T) {
 	ts.apply(redactCommand("app", "k", 100), setCommand("app", "k", "5"))
 	ts.apply(ts.trimCommand(ts.st.applied().Revision))
 	wantDue("a redaction whose event has been trimmed", true)
+}
+
+// TestDailyBackupPause checks how old the file must be before a change makes it due.
+func TestDailyBackupPause(t *testing.T) {
+	t.Parallel()
+	ts, b := newTestBackup(t)
+	wantDue := func(what string, age time.Duration, want bool) {
+		t.Helper()
+		if err := os.Chtimes(b.path(), time.Time{}, time.Now().Add(-age)); err != nil {
+			t.Fatal(err)
+		}
+		b.node.disk.refreshUsage()
+		if got := !b.poll().dueSince.IsZero(); got != want {
+			t.Errorf("%s, with a file of %v: got due = %t, want %t", what, age, got, want)
+		}
+	}
+	wantDue("no change", 23*time.Hour, false)
+	wantDue("no change", 24*time.Hour, true)
+	ts.apply(setCommand("app", "k", "3"))
+	wantDue("a small store", 0, false)
+	wantDue("a small store", time.Minute, true)
+	ts.apply(patchRange("large", 0, 100, strings.Repeat("v", 50_000))) // once as a value, and once as an event
+	wantDue("10 MB", 5*time.Minute, false)
+	wantDue("10 MB", 20*time.Minute, true)
+
+	if got := backupPause(2 << 30); got != backupInterval {
+		t.Errorf("2 GB: got a pause of %v, want a day", got)
+	}
 }
 
 // TestDailyBackupLeavesSpace checks that a backup does not start if it would leave writes too little space.

@@ -1,5 +1,6 @@
-// This file empties the directory of an unconfigured server if it is unused, which means that
-// nothing was stored in it. config_unconfigured.go decides when that may happen.
+// This file empties a node's directory if it is unused, which means that nothing was stored in it. That
+// may happen to an unconfigured server, as config_unconfigured.go decides, and before -restore of the
+// daily backup in that directory.
 
 package main
 
@@ -19,7 +20,8 @@ import (
 // it. The caller holds the directory's lock.
 func discardUnusedData(cfg *config, log *slog.Logger) error {
 	dir := cfg.nodeDir()
-	if !cfg.mayDiscardData() || !cfg.hasRaftLog() {
+	mayDiscard := cfg.mayDiscardData() || cfg.restoresDailyBackup()
+	if !mayDiscard || !cfg.hasRaftLog() {
 		return nil
 	}
 	isUnused, err := holdsNoChange(dir, log)
@@ -33,7 +35,9 @@ func discardUnusedData(cfg *config, log *slog.Logger) error {
 		return err
 	}
 	// As long as raft.db exists, the next start repeats this. Any file that a user has put here stays.
-	for _, name := range []string{stateFile, stateMarkFile, incompleteMarker, usageFile, issuersDir, snapshotsDir, identityFile, raftLogFile} {
+	for _, name := range []string{
+		stateFile, stateMarkFile, incompleteMarker, removedMarker, usageFile, issuersDir, snapshotsDir, identityFile, raftLogFile,
+	} {
 		path := filepath.Join(dir, name)
 		removeAbandoned(path)
 		if err := os.RemoveAll(path); err != nil {
