@@ -148,7 +148,11 @@ func (d *desk) wantSaved(rows string) {
 	d.wantReview(rows)
 	d.fill("Comment", "confirmed")
 	d.confirm()
-	if got, want := d.newRevisions(), []tabRevision{{rows, "confirmed"}}; !slices.Equal(got, want) {
+	got := d.newRevisions()
+	for i := range got {
+		got[i].comment = withoutTemporaryMark(got[i].comment)
+	}
+	if want := []tabRevision{{rows, "confirmed"}}; !slices.Equal(got, want) {
 		d.t.Fatalf("got the revisions %q, want %q", got, want)
 	}
 }
@@ -861,6 +865,7 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.doubleClick("Keep change", `$('save')?.disabled === false`)
 		d.waitText("still reverts: HOST, ZONE", "#dialog")
 		d.wantUnconfirmed()
+		d.fill("Comment", "it stays")
 		d.confirm()
 		wantTemporary(d, "HOST", "ZONE")
 
@@ -868,6 +873,7 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.doubleClick("Keep change", `$('save')?.disabled === false`)
 		d.waitText("permanent: HOST, ZONE", "#dialog")
 		d.wantUnconfirmed()
+		d.fill("Comment", "it stays")
 		d.confirm()
 		wantTemporary(d)
 		d.waitText("keeps HOST, ZONE")

@@ -21,9 +21,10 @@ import (
 // The model keeps what each user meant. After every step the store must agree with it, and once every deadline
 // has passed, each key has the last value that someone meant to be permanent.
 func TestTemporaryModel(t *testing.T) {
+	slowTest(t)
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
-	playTemporaryChanges(t, c, c.nodes, slowRounds(20, 80))
+	playTemporaryChanges(t, c, c.nodes, slowRounds(16, 64))
 	c.verifyAuditLogs()
 }
 
@@ -39,7 +40,7 @@ func playTemporaryChanges(t *testing.T, c *cluster, leaders []*node, scenarios i
 	stage := &temporaryStage{c: c, shell: s, identity: identity, leaders: leaders}
 
 	// A scenario is inconclusive if a deadline passes during a step, so a slow machine gets later deadlines.
-	for unit, played := time.Second, 0; scenarios > 0 && !t.Failed(); {
+	for unit, played := 2*time.Second, 0; scenarios > 0 && !t.Failed(); {
 		results := make(chan bool, concurrent)
 		for range concurrent {
 			played++

@@ -97,7 +97,11 @@ async function previewBatch(ns, plan) {
   const {request: planned, mapRow = row => row, onStale, temporaryKeys = []} = plan
   const request = {path: configPath(ns), ...planned, query: {...planned.query}}, {query} = request
   if (query.from) query.from = await pinRevision(query.from)
-  const {body, headers} = await previewWrite(ns, request)
+  const {body, headers} = await previewWrite(ns, request).catch(error => {
+    if (error.code !== 'temporary-expired' || plan.isPermanent) throw error
+    query.revert = '15m' // the past value can return for a while; the review requires the real duration
+    return previewWrite(ns, request)
+  })
   const etag = headers.get('ETag') // of the state being reviewed
   if (!onStale) request.headers = etag ? {'If-Match': etag} : {'If-None-Match': '*'}
 
@@ -126,7 +130,8 @@ async function previewBatch(ns, plan) {
       forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
       rows.length > 1 && h('p.muted', summarize(rows)),
     ],
-    temporaryKeys: [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
+    temporaryKeys: query.revert ? rows.map(({key}) => key)
+      : [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
     keepNotes: restated.map(({text}) => text),
     // With a duration, the write would take other values than those reviewed.
     ...(findNote(body, 'temporary-resumed') || findNote(body, 'temporary-expired')) && {isPermanent: true},
