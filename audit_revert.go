@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json/v2"
 	"fmt"
@@ -81,9 +82,24 @@ func (v *view) hasReverts() bool {
 	return false
 }
 
-// dueKeys returns the sorted keys that r would roll back, because they have not been written since.
+// dueKeys returns the sorted keys that r would change, because they have not been written since.
 func (v *view) dueKeys(r *revert) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.Keys)), func(key string) bool { return v.modRevision(r.Namespace, key) != r.revision })
+	cache := revertCache{r.revision: r}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.Keys)), func(key string) bool {
+		return v.modRevision(r.Namespace, key) != r.revision || !v.currentLifetime(r.Namespace, key, cache).isTemporary()
+	})
+}
+
+// revertsOf returns the pending reverts of the current values of keys, and of the temporary values that those
+// have overwritten, oldest first.
+func (v *view) revertsOf(ns string, keys []string) []*revert {
+	cache, found := revertCache{}, map[uint64]*revert{}
+	for _, key := range keys {
+		for r := cache.get(v, v.modRevision(ns, key)); r.covers(key); r = cache.get(v, r.Keys[key].Revision) {
+			found[r.revision] = r
+		}
+	}
+	return slices.SortedFunc(maps.Values(found), func(a, b *revert) int { return cmp.Compare(a.revision, b.revision) })
 }
 
 // keptKeys returns the sorted keys whose values keeping r makes permanent: those that are due, and those
@@ -405,10 +421,16 @@ func (s *server) cancelRevert(c *request) error {
 		return err
 	}
 	var r *revert
-	var keys []string
+	var keys, rest []string
 	err = s.store.view(func(v *view) error {
-		if r = v.revert(rev); r != nil {
-			keys = v.keptKeys(r)
+		if r = v.revert(rev); r == nil {
+			return nil
+		}
+		keys = v.keptKeys(r)
+		for _, other := range v.revertsOf(r.Namespace, keys) {
+			if other.revision != rev {
+				rest = append(rest, v.dueKeys(other)...)
+			}
 		}
 		return nil
 	})
@@ -427,7 +449,11 @@ func (s *server) cancelRevert(c *request) error {
 	if err := c.keep(r.Namespace, rev, keys); err != nil {
 		return err
 	}
-	c.w.Header().Set(headerNote, fmt.Sprintf("now permanent in %s: %s", r.Namespace, truncate(joinKeys(keys), 2000)))
+	note := fmt.Sprintf("now permanent in %s: %s", r.Namespace, truncate(joinKeys(keys), 1500))
+	if rest != nil {
+		note += "; an overlapping change still reverts: " + truncate(joinKeys(rest), 400)
+	}
+	c.w.Header().Set(headerNote, note)
 	return c.sendNoContent(http.StatusNoContent)
 }
 
@@ -447,7 +473,7 @@ func (v *view) checkStaysTemporary(w write, ns string, keys []string, extras *re
 	}
 	cache := revertCache{}
 	pending := func(key string) *revert { return cache.get(v, v.modRevision(ns, key)) }
-	keys = slices.DeleteFunc(slices.Sorted(slices.Values(keys)), func(key string) bool { return !pending(key).covers(key) })
+	keys = slices.DeleteFunc(slices.Sorted(slices.Values(keys)), func(key string) bool { return !v.currentLifetime(ns, key, cache).isTemporary() })
 	if len(keys) == 0 {
 		return nil
 	}

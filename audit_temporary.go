@@ -8,6 +8,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -101,6 +102,9 @@ type pastReader struct {
 	ns  string
 	now time.Time
 
+	// A rollback also undoes a write that has kept or extended a value.
+	ignoresRestatements bool
+
 	reverts  revertCache
 	isMarked map[uint64]bool   // by revision; see hasMark
 	keptIn   map[uint64]uint64 // by temporary revision, the one that has kept it
@@ -160,7 +164,7 @@ func (p *pastReader) hasMark(rev uint64) bool {
 // restatement returns the state in which a temporary value lives on, if next, the event that has replaced it,
 // is the first patch of a write that repeats it.
 func (p *pastReader) restatement(key string, state priorValue, next *eventRecord) (_ priorValue, ok bool) {
-	if next == nil || p.hasMark(next.id.Rev) {
+	if next == nil || p.ignoresRestatements || p.hasMark(next.id.Rev) {
 		return state, false
 	}
 	write := p.v.changeAfter(p.ns, key, next.id.Rev)
@@ -208,7 +212,9 @@ type restoration struct {
 // newRestoration starts the plan of w, and records in w.resumed which of its values stay temporary.
 func (v *view) newRestoration(w write, source, target string, now time.Time) *restoration {
 	clear(w.resumed) // of an earlier plan
-	return &restoration{past: v.newPastReader(source, now), target: target, w: w}
+	past := v.newPastReader(source, now)
+	past.ignoresRestatements = w.origin.isRestore && isRollbackComment(w.comment)
+	return &restoration{past: past, target: target, w: w}
 }
 
 // change returns the change that restores a past state of a key, unless the key needs none. A temporary write
@@ -218,8 +224,12 @@ func (r *restoration) change(key string, state priorValue) (_ change, ok bool) {
 	if r.w.revertAfter == 0 {
 		want = r.past.lifetimeOf(key, state)
 	}
-	hasExpired := !want.value.equal(state)
 	have := r.past.v.currentLifetime(r.target, key, r.past.reverts)
+	isStillOn := have.isTemporary() && have.value.equal(state) && !want.equal(forever(state))
+	if isStillOn && !r.past.ignoresRestatements { // it may have been turned on again, and must not end early
+		want = temporarily(state, have.due, want.beneath)
+	}
+	hasExpired := !want.value.equal(state)
 	if r.neverDeletes && want.beneath.Value == nil && !want.beneath.redacted { // the key keeps its own permanent value
 		want.beneath = have.beneath
 		if !want.isTemporary() {
@@ -256,6 +266,42 @@ func (r *restoration) changesAt(changes []change, revisionOf func(key string) ui
 		}
 	}
 	return restored
+}
+
+// wasTemporary reports whether the value that a key had at a revision was meant to end.
+func (r *restoration) wasTemporary(key string, rev uint64) bool {
+	state := r.past.v.stateAt(r.past.ns, key, rev)
+	return !r.past.lifetimeOf(key, state).equal(forever(state))
+}
+
+// undeleted returns the changes with which a copy of revision rev adds the keys that were deleted only
+// temporarily then. It names those that it must leave out: a client can neither encrypt nor schedule them.
+func (r *restoration) undeleted(rev uint64, extras *responseExtras) (changes []change) {
+	v, ns := r.past.v, r.past.ns
+	var missing []string
+	for live, tombstone := range joinByName(v.entries(ns, "", ""), v.records(bucketDeleted, ns, "", "")) {
+		key := cmp.Or(live, tombstone).name()
+		existed := live != nil && live.rev <= rev
+		if existed || v.entry(r.target, key) != nil {
+			continue
+		}
+		state := v.stateAt(ns, key, rev)
+		if state.Value != nil || state.redacted || state.Revision == 0 {
+			continue
+		}
+		switch l := r.past.lifetimeOf(key, state); {
+		case l.beneath.Value == nil:
+		case l.isTemporary() || l.beneath.change(key).isSecret():
+			missing = append(missing, key)
+		default:
+			changes, r.expired = append(changes, l.beneath.change(key)), append(r.expired, key)
+		}
+	}
+	if missing != nil {
+		extras.Notes = append(extras.Notes, fmt.Sprintf("this lacks %s, which %s has deleted only temporarily; copy that once it is back",
+			truncate(joinFirst(missing, maxNamedKeys), 500), ns))
+	}
+	return changes
 }
 
 // note tells the caller about the values that have expired. If the write has no other effect, that is an error.

@@ -195,7 +195,7 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 	return nil
 }
 
-// resolveSecrets replaces the file's placeholders with the stored secrets and passwords.
+// resolveSecrets replaces the file's placeholders with the stored values.
 func (p *plan) resolveSecrets() error {
 	var overwritten []string
 	stored := namespaceData{entries: map[string]entry{}}
@@ -208,7 +208,7 @@ func (p *plan) resolveSecrets() error {
 		isSecret := isEncrypted(old.Value)
 		involvesSecret := isSecret || isEncrypted(value)
 		switch {
-		case value == redactedValue && isHiddenInExport(key, old.Value):
+		case value == redactedValue && isKeptByPlaceholder(old.Value):
 			p.desired[key], p.unmanaged = old, append(p.unmanaged, key)
 		case value == redactedValue:
 			p.missingSecrets = append(p.missingSecrets, key)

@@ -137,7 +137,7 @@ func TestRolloutFailure(t *testing.T) {
 		{after: "a" + rolling + ":running:2", want: "no leader has a verdict", rollsBack: true},
 		{before: "a" + rolling + ":running:1", verdicts: rolloutList{Known: true}, want: "gone .API key app.: node@a$", rollsBack: true},
 	} {
-		r := release{"web", 2, parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts)
+		r := release{ns: "web", revision: 2, before: parsePrograms(test.before)}.judge(parsePrograms(test.after), nil, test.verdicts)
 		if got := r.failure(); !regexp.MustCompile(test.want).MatchString(got) || r.isUnsuccessful() != test.rollsBack {
 			t.Errorf("%+v: got %q, and a rollback: %v", test, got, r.isUnsuccessful())
 		}

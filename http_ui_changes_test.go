@@ -885,7 +885,7 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.visit("#/-/history/" + d.prod)
 		d.click(fmt.Sprintf("Undo revision %d of %s", d.n.get(d.t, d.prod, "POOL").Revision, d.prod))
 		d.wantReview("POOL: 0 > 50")
-		d.waitText("still reverts", "#dialog")
+		d.waitText("only temporarily", "#dialog")
 		d.waitGone("Duration")
 		d.confirm()
 		wantTemporary(d, "POOL")

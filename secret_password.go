@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"unicode/utf8"
 )
 
 // looksLikePassword reports whether a setting appears to hold an unencrypted credential, either as
@@ -40,19 +41,33 @@ func embeddedPasswords(value string) (passwords []string) {
 // off, as in PASSWORD_RESET=paused. It is neither random nor a known kind of credential.
 func mayBeKillSwitch(value string) bool {
 	value = strings.TrimSpace(value)
-	isOneWord := !strings.Contains(value, " ") && strings.IndexAny(value, "{[") != 0 // a message may quote an ID
-	isRandomField := func(words, value string) bool {
-		return isPasswordField(words, value) && matchesList("randomValue", value)
-	}
-	isRandom := isOneWord && matchesList("randomValue", value) || hasField(value, isRandomField)
+	isDocument := strings.IndexAny(value, "{[") == 0
+	isRandomField := func(words, value string) bool { return isPasswordField(words, value) && looksGenerated(value) }
+	isRandom := !isDocument && looksGenerated(value) || hasField(value, isRandomField)
 	isPassword := func(embedded string) bool { return !matchesList("switchValue", embedded) }
 	return !isRandom && !matchesList("passwordValue", value) && !slices.ContainsFunc(embeddedPasswords(value), isPassword)
 }
 
-// isHiddenInExport reports whether -hide writes redactedValue in place of a stored value. Importing that
-// placeholder keeps exactly these values.
-func isHiddenInExport(key, value string) bool {
-	return isEncrypted(value) || looksLikePassword(key, value)
+// wordLike matches a word, an acronym, a number, or a symbol other than those that join words.
+var wordLike = regexp.MustCompile(`\p{Lu}?[\p{Ll}\p{Lo}\p{M}]+|\p{Lu}+|\p{N}+|[^-_.,=:]`)
+
+// looksGenerated reports whether text consists of fragments that are too short to be words. The patterns of
+// randomValue miss most passwords with symbols, and match DisabledUntil2027.
+func looksGenerated(text string) bool {
+	const minLength, maxWord = 8, 20
+	fragments := wordLike.FindAllString(text, -1)
+	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune("-_.,=:", r) })
+	length := utf8.RuneCountInString(text)
+	isTooLong := func(fragment string) bool { return utf8.RuneCountInString(fragment) >= maxWord }
+	switch {
+	case length < minLength, strings.Contains(text, " "): // a message may quote an ID
+		return false
+	case slices.ContainsFunc(fragments, isTooLong):
+		return true
+	case len(fragments) == len(words):
+		return false
+	}
+	return length < 3*len(fragments) || length < 4*len(fragments) && matchesList("randomValue", text)
 }
 
 // mayBePassword reports whether a preview should hide a setting's value. It accepts many false

@@ -1171,3 +1171,37 @@ func TestForwardedBatch(t *testing.T) {
 	}
 	mustContain(t, string(w.body), armor.Header, `"ifRevision":7`)
 }
+
+// TestKillSwitchOrPassword checks that -now excuses the words that people type in an incident, and hardly any
+// password from a generator.
+func TestKillSwitchOrPassword(t *testing.T) {
+	t.Parallel()
+	for _, value := range []string{
+		"paused", "read-only", "DisabledByOnCall2027", "OffUntil20270110", "disabledForIncident4471", "off-in-eu-1", "INC-4471",
+		"blocked:eu,us", "MAINTENANCE_MODE", "отключено", "v2-disabled", "paused until 18:00, see INC20270109001",
+	} {
+		if !mayBeKillSwitch(value) {
+			t.Errorf("%q is not excused", value)
+		}
+	}
+
+	const letters, digits = "abcdefghijklmnopqrstuvwxyz", "0123456789"
+	alphanumeric, r := letters+strings.ToUpper(letters)+digits, seededRand(t)
+	for alphabet, length := range map[string]int{alphanumeric: 16, alphanumeric + "!#$%&*+-@^_": 16, letters + digits: 32, digits + "abcdef": 32} {
+		const tries = 1000
+		excused := 0
+		for range tries {
+			password := make([]byte, length)
+			for i := range password {
+				password[i] = alphabet[r.IntN(len(alphabet))]
+			}
+			if mayBeKillSwitch(string(password)) {
+				excused++
+			}
+		}
+		t.Logf("%d of %d passwords of %d characters from %s are excused", excused, tries, length, alphabet)
+		if excused > tries/20 {
+			t.Error("want at most 5%")
+		}
+	}
+}

@@ -51,6 +51,7 @@ type dailyBackup struct {
 	cleanThrough uint64    // no revision after that, up to this one, has removed a value
 	retryAt      time.Time // of the next attempt
 	failures     int       // in a row
+	aheadAt      time.Time // the time of the latest file that had a higher revision than the store
 }
 
 // A backupStatus describes the daily backup as of the latest poll.
@@ -119,7 +120,7 @@ func (b *dailyBackup) poll() (status backupStatus) {
 	saved, writtenAt, _ := b.inspect() // a file that cannot be read is due, and write reports the error
 	current := b.node.store.applied().Revision
 	if !writtenAt.IsZero() {
-		status = backupStatus{writtenAt: writtenAt, isExposed: b.hasRemovalAfter(saved), isAhead: saved > current}
+		status = backupStatus{writtenAt: writtenAt, isExposed: b.hasRemovalAfter(saved), isAhead: b.isAhead(saved, writtenAt)}
 	}
 	age := time.Since(writtenAt)
 	isOld := age >= backupInterval || age < -time.Minute // a time in the future is from a wrong clock
@@ -133,6 +134,17 @@ func (b *dailyBackup) poll() (status backupStatus) {
 		status.dueSince, status.failure = last.dueSince, last.failure
 	}
 	return status
+}
+
+// isAhead reports whether the file has had a higher revision than the store. If that happened on
+// the leader, the file is then from another history, even once the store has passed its revision.
+func (b *dailyBackup) isAhead(saved uint64, writtenAt time.Time) bool {
+	isLeader := b.node.isLeader() // first, because a leader has applied every earlier change
+	isAhead := saved > b.node.store.applied().Revision
+	if isAhead && isLeader {
+		b.aheadAt = writtenAt
+	}
+	return isAhead || !writtenAt.IsZero() && writtenAt.Equal(b.aheadAt)
 }
 
 // backupPause returns how old the file must be before a change to a store of the given size makes it due.
@@ -236,13 +248,13 @@ func (b *dailyBackup) findOrphan() *orphanedBackup {
 // write replaces the file, and returns the new one's revision.
 func (b *dailyBackup) write() (revision uint64, _ error) {
 	n := b.node
-	saved, _, err := b.inspect()
+	saved, writtenAt, err := b.inspect()
 	if err != nil {
 		return 0, err
 	}
-	if current := n.store.applied().Revision; saved > current {
-		return 0, fmt.Errorf("%s has revision %d, but this node is at %d, and may have lost its data; restore the file, or move it away",
-			b.path(), saved, current)
+	if b.isAhead(saved, writtenAt) {
+		return 0, fmt.Errorf("%s has revision %d, which this node had not reached, so it may have lost its data; "+
+			"to use the file, stop the node, move its directory aside and run -restore; otherwise move the file away", b.path(), saved)
 	}
 
 	removeAbandoned(b.path()) // what a killed process has staged takes space too

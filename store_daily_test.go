@@ -160,12 +160,23 @@ func TestDailyBackupKeepsHigherRevision(t *testing.T) {
 
 	n.put(t, "app", "k", "new")
 	n.ageDailyBackup(27 * time.Hour)
-	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .*26 hours.*daily\.backup has revision 2.* at 1\b`)
+	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .*26 hours.*daily\.backup has revision 2`)
+
+	// The file is from another history, even once this one has a higher revision.
+	attempts := strings.Count(n.logOutput(), "cannot write the daily backup")
+	n.put(t, "app", "k", "newer")
+	n.put(t, "app", "k", "newest")
+	eventually(t, waitTimeout, func() error {
+		if strings.Count(n.logOutput(), "cannot write the daily backup") == attempts {
+			return errors.New("no further attempt has failed")
+		}
+		return nil
+	})
 	if text(t, n.dailyBackup()) != saved {
-		t.Error("a lower revision has replaced the file")
+		t.Error("another history has replaced the file")
 	}
 	writeFile(t, n.dailyBackup(), "damaged")
-	n.awaitDailyBackup(1)
+	n.awaitDailyBackup(3)
 	newShell(t, adminKey, n).waitForStatusOutput(0, `^node1 .* ok$`)
 }
 

@@ -33,6 +33,10 @@ func (s *server) checkSpellings(p *pendingWrite) error {
 		return err
 	}
 
+	if t := found[0]; t.isDueBack {
+		return errConflict.quotef("%s is the same setting as %s, which is deleted only temporarily; write to %[2]s instead",
+			truncate(t.added, 100), truncate(t.stored, 100))
+	}
 	if !p.isDryRun() || !p.isCopy {
 		return errConflict.quotef("%s is the same setting as the existing key %s, and applications would get only one; "+
 			"write to %[2]s instead, or rename it", truncate(found[0].added, 100), truncate(found[0].stored, 100))
@@ -47,7 +51,10 @@ func (s *server) checkSpellings(p *pendingWrite) error {
 }
 
 // twinKeys are a new key, and the stored key of the same setting.
-type twinKeys struct{ added, stored string }
+type twinKeys struct {
+	added, stored string
+	isDueBack     bool // stored is deleted, until its revert
+}
 
 // addedTwins returns the keys that cmd adds next to their twins.
 func (v *view) addedTwins(cmd *command) (found []twinKeys) {
@@ -65,7 +72,19 @@ func (v *view) addedTwins(cmd *command) (found []twinKeys) {
 	for r := range v.entriesByVariable(cmd.NS, slices.Collect(maps.Keys(added))) {
 		for _, key := range added[envName(r.name())] {
 			if areTwins(key, r.name()) && !isDeleted[r.name()] {
-				found = append(found, twinKeys{key, r.name()})
+				found = append(found, twinKeys{added: key, stored: r.name()})
+			}
+		}
+	}
+	if !v.hasReverts() {
+		return found
+	}
+	cache := revertCache{}
+	for r := range v.recordsByVariable(bucketDeleted, cmd.NS, slices.Collect(maps.Keys(added))) {
+		for _, key := range added[envName(r.name())] {
+			isWritten := isDeleted[r.name()] || slices.Contains(added[envName(key)], r.name())
+			if areTwins(key, r.name()) && !isWritten && v.currentLifetime(cmd.NS, r.name(), cache).isTemporary() {
+				found = append(found, twinKeys{key, r.name(), true})
 			}
 		}
 	}

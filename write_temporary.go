@@ -31,13 +31,19 @@ type schedule struct {
 	reset       []change // these take repeated values back to the permanent ones
 	restated    []string // the keys that keep their values, and get another lifetime
 	repeated    []string // the keys that keep their values and their reverts
-	overwritten []string // the keys whose temporary value gives way to a new, permanent one
+	overwritten []string // the keys whose temporary value gives way to another, permanent state
+	replaced    []string // the other keys whose temporary value ends
 	resumed     []string // the keys that get a past value until its deadline
+
+	// The list of recipients that a temporary secret has brought, if the write makes a secret outlast it.
+	recipients *change
 
 	have map[string]lifetime // of each of those keys that is temporary now
 }
 
-func (s schedule) needsPatches() bool { return s.restated != nil || s.resumed != nil }
+func (s schedule) needsPatches() bool {
+	return s.restated != nil || s.resumed != nil || s.recipients != nil
+}
 
 // schedule returns what the changes of p do to temporary values.
 func (v *view) schedule(p *pendingWrite) (s schedule) {
@@ -47,6 +53,9 @@ func (v *view) schedule(p *pendingWrite) (s schedule) {
 		want, isResumed := p.resumed[ch.Key]
 		if isResumed {
 			s.resumed = append(s.resumed, ch.Key)
+			if v.stateAt(p.cmd.NS, ch.Key, latestRevision).equal(ch.state()) {
+				s.restated = append(s.restated, ch.Key)
+			}
 		}
 		if !hasReverts || !cache.get(v, v.modRevision(p.cmd.NS, ch.Key)).covers(ch.Key) {
 			continue
@@ -64,19 +73,45 @@ func (v *view) schedule(p *pendingWrite) (s schedule) {
 		switch {
 		case isResumed && have.value.equal(want.beneath):
 			s.reset = append(s.reset, have.beneath.change(ch.Key))
-		case isResumed && isEqual:
-			s.restated = append(s.restated, ch.Key)
 		case isResumed:
 		case isEqual && p.decidesLifetime(ch.Key):
 			s.reset = append(s.reset, have.beneath.change(ch.Key))
 			s.restated = append(s.restated, ch.Key)
 		case isEqual:
 			s.repeated = append(s.repeated, ch.Key)
-		case p.revertAfter == 0 && ch.Value != nil && !p.origin.isRestore && !have.beneath.equal(ch.state()):
+		case p.revertAfter == 0 && !p.origin.isRestore && !have.beneath.equal(ch.state()):
 			s.overwritten = append(s.overwritten, ch.Key)
+		default:
+			s.replaced = append(s.replaced, ch.Key)
 		}
 	}
+	if hasReverts {
+		v.keepRecipients(p, &s, cache)
+	}
 	return s
+}
+
+// keepRecipients makes the list of recipients permanent if its revert would delete it, and leave a secret of
+// this write without any.
+func (v *view) keepRecipients(p *pendingWrite, s *schedule, cache revertCache) {
+	ns := p.cmd.NS
+	storesSecret := slices.ContainsFunc(p.cmd.Changes, func(ch change) bool {
+		_, isRestated := slices.BinarySearch(s.restated, ch.Key)
+		return ch.isSecret() && (isRestated || *ch.Value != v.valueOrEmpty(ns, ch.Key))
+	})
+	if !storesSecret || p.isProposal || p.approves != nil || p.origin.isRestore {
+		return
+	}
+	list := v.currentLifetime(ns, recipientsKey, cache)
+	_, isListed := s.have[recipientsKey]
+	isWritten := isListed && !slices.Contains(s.repeated, recipientsKey)
+	if !list.isTemporary() || list.beneath.Value != nil || isWritten {
+		return
+	}
+	s.recipients = new(list.value.change(recipientsKey))
+	s.repeated = withoutStrings(s.repeated, []string{recipientsKey})
+	s.reset = append(s.reset, change{Key: recipientsKey})
+	slices.SortFunc(s.reset, func(a, b change) int { return cmp.Compare(a.Key, b.Key) })
 }
 
 // planPatches is the step of the write path that decides what becomes of temporary values. If one command
@@ -89,7 +124,7 @@ func (s *server) planPatches(p *pendingWrite) error {
 		return nil
 	}
 	plan, err := inView(s.store, func(v *view) schedule { return v.schedule(p) })
-	if err != nil || plan.have == nil && plan.resumed == nil {
+	if err != nil || plan.have == nil && !plan.needsPatches() {
 		return err
 	}
 	var term uint64
@@ -163,6 +198,9 @@ func (p *pendingWrite) splitCommand(plan schedule, term uint64) (patches []*comm
 	if plan.reset != nil {
 		add(opPatch, plan.reset, 0)
 	}
+	if plan.recipients != nil {
+		add(opPatch, []change{*plan.recipients}, 0)
+	}
 	changes := slices.Clone(p.cmd.Changes)
 	byDeadline := map[int64][]change{}
 	for i, ch := range changes {
@@ -195,15 +233,18 @@ func (v *view) scheduleNotes(p *pendingWrite, plan schedule) (notes responseExtr
 	}
 	notes.addNote(codeRestated, kept, "this makes the temporary value of "+list(kept)+" permanent"+v.describeRest(p, plan, kept))
 	moved := withoutStrings(plan.restated, kept)
-	notes.addNote(codeRestated, moved, "this replaces the scheduled revert of "+list(moved))
+	notes.addNote(codeRestated, moved, "this replaces the scheduled revert of "+list(moved)+v.describeRest(p, plan, moved))
+	if rest := v.describeRest(p, plan, plan.replaced); rest != "" {
+		notes.Notes = append(notes.Notes, "this ends the temporary value of "+list(plan.replaced)+rest)
+	}
 	notes.addNote(codeRevertEnded, plan.overwritten,
-		list(plan.overwritten)+" had a temporary value, but the new one is permanent"+v.describeRest(p, plan, plan.overwritten))
+		"this cancels the scheduled revert of "+list(plan.overwritten)+", so the change is permanent"+v.describeRest(p, plan, plan.overwritten))
 	if plan.resumed != nil {
 		var last int64
 		for _, key := range plan.resumed {
 			last = max(last, p.resumed[key].due)
 		}
-		notes.addNote(codeTemporaryResumed, plan.resumed, fmt.Sprintf("the past value of %s is temporary, and still reverts by %s",
+		notes.addNote(codeTemporaryResumed, plan.resumed, fmt.Sprintf("this restores %s only temporarily, and reverts by the original deadline, %s",
 			list(plan.resumed), formatUTCSeconds(time.Unix(0, last))))
 	}
 
@@ -220,15 +261,14 @@ func (v *view) scheduleNotes(p *pendingWrite, plan schedule) (notes responseExtr
 	return notes
 }
 
-// describeRest names the keys that were changed together with some that become permanent, and still revert.
-func (v *view) describeRest(p *pendingWrite, plan schedule, permanent []string) string {
+// describeRest names the keys that were changed together with some whose revert ends, and still revert.
+func (v *view) describeRest(p *pendingWrite, plan schedule, ended []string) string {
 	var rest []string
-	isDescribed := map[uint64]bool{}
-	for _, key := range permanent {
-		if rev := plan.have[key].value.Revision; !isDescribed[rev] {
-			isDescribed[rev] = true
-			rest = append(rest, v.dueKeys(v.revert(rev))...)
-		}
+	for _, r := range v.revertsOf(p.cmd.NS, ended) {
+		rest = append(rest, v.dueKeys(r)...)
+	}
+	if plan.recipients != nil {
+		rest = withoutStrings(rest, []string{recipientsKey})
 	}
 	isWritten := keysOf(p.cmd.Changes)
 	rest = slices.DeleteFunc(rest, func(key string) bool {

@@ -346,10 +346,12 @@ func (m *temporaryModel) keep() {
 func (m *temporaryModel) bringBack(state meantState, key string, past *meantValue) {
 	want, current := past.at(m.now), state[key]
 	switch {
+	case past.beneath != nil && past.value == current.value && current.beneath != nil: // it must not end early
+		if current.permanent().value != past.permanent().value {
+			current.beneath = past.permanent()
+		}
 	case want.beneath == nil:
 		state.decide(key, want.value, time.Time{})
-	case want.value == current.value && current.beneath != nil:
-		current.beneath, current.due = want.permanent(), want.due
 	default:
 		state[key] = &meantValue{value: want.value, beneath: want.permanent(), due: want.due}
 	}
@@ -560,4 +562,19 @@ func TestPatchesBelongToTheirTerm(t *testing.T) {
 	if results := ts.apply(p.splitCommand(plan, term)...); len(results) != 2 || results[1].rev != 4 {
 		t.Errorf("got %d results, want the reset and the write, in revision 4", len(results))
 	}
+}
+
+// TestRollbackOfRestatement checks that the leader's rollback of a write that has also kept a temporary value
+// gives that value its deadline back.
+func TestRollbackOfRestatement(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "rollback-restated"
+	n.patch(t, ns, `{"KILL":"off","POOL":"20"}`)
+	due := n.request(t, "PUT", keyPath(ns, "KILL")+"?raw&revert=1h", "on").header.Get("Confman-Reverts-At")
+	p := playInstance(t, n, n.addKey(t, ns, "app", ns), ns)
+	n.request(t, "POST", "/api/v1/batch/"+ns, `{"changes":{"KILL":{"value":"on","restate":true},"POOL":{"value":"0"}}}`)
+	p.reject(p.latest())
+
+	mustContain(t, string(n.request(t, "GET", "/api/v1/config/"+ns+"?map", "").body), `{"KILL":"on","POOL":"20"}`)
+	mustContain(t, string(n.request(t, "GET", "/api/v1/reverts", "").body), fmt.Sprintf(`%q,"keys":["KILL"],"revertsAt":%q`, ns, due))
 }
