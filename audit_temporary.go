@@ -236,9 +236,6 @@ func (r *restoration) change(key string, state priorValue) (_ change, ok bool) {
 			want = have
 		}
 	}
-	if r.w.isProposal && !want.equal(have) { // it cannot hold a deadline for each key
-		want = forever(want.beneath)
-	}
 	if want.beneath.redacted || want.value.redacted {
 		r.redacted = append(r.redacted, key)
 		return change{}, false

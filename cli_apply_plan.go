@@ -195,7 +195,7 @@ func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, des
 	return nil
 }
 
-// resolveSecrets replaces the file's placeholders with the stored values.
+// resolveSecrets replaces the file's placeholders with the stored secrets and passwords.
 func (p *plan) resolveSecrets() error {
 	var overwritten []string
 	stored := namespaceData{entries: map[string]entry{}}
@@ -208,7 +208,7 @@ func (p *plan) resolveSecrets() error {
 		isSecret := isEncrypted(old.Value)
 		involvesSecret := isSecret || isEncrypted(value)
 		switch {
-		case value == redactedValue && isKeptByPlaceholder(old.Value):
+		case value == redactedValue && isHiddenInExport(key, old.Value):
 			p.desired[key], p.unmanaged = old, append(p.unmanaged, key)
 		case value == redactedValue:
 			p.missingSecrets = append(p.missingSecrets, key)
@@ -313,7 +313,7 @@ func (p plan) checkSecrets() error {
 	if p.missingSecrets == nil {
 		return nil
 	}
-	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s"`,
+	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s", or if it is not one, write its value in the file`,
 		p.ns, strings.Join(p.missingSecrets, ", "), shellArgs(p.missingSecrets[0]))
 }
 

@@ -222,7 +222,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
 	asParsed := file.restoreAsWritten(selected)
-	replacements, plaintexts, err := c.classifySecrets(ns, file.values, file.existing, selected)
+	replacements, plaintexts, err := c.classifySecrets(ns, file, selected)
 	if err != nil {
 		return nil, err
 	}
@@ -426,9 +426,8 @@ func checkRecipientList(list string) error {
 
 // classifySecrets returns the existing ciphertexts of unchanged secrets, and the plaintexts that
 // must be encrypted.
-func (c *cli) classifySecrets(ns string, values, existing map[string]string, selected secretSelection) (
-	unchanged, plaintexts map[string]string, err error,
-) {
+func (c *cli) classifySecrets(ns string, file encryptedFile, selected secretSelection) (unchanged, plaintexts map[string]string, err error) {
+	values, existing := file.values, file.existing
 	for _, name := range selected.names {
 		if _, ok := values[name]; !ok {
 			return nil, nil, usageErrorf("the input has no setting %s to encrypt; use -secret alone to encrypt all settings",
@@ -447,7 +446,7 @@ func (c *cli) classifySecrets(ns string, values, existing map[string]string, sel
 			}
 		case keepsCiphertext(ns, old, value):
 			unchanged[name] = old
-		case value == redactedValue && !isKeptByPlaceholder(old):
+		case value == redactedValue && !isHiddenInExport(file.stored[name].Key, old):
 			return nil, nil, placeholderError{ns, name, c.setSecretCommand(ns, name)}
 		case value == redactedValue && isSelected(name):
 			return nil, nil, fmt.Errorf(`nothing was changed, because %s is stored as plaintext, and the input has only %s for it; `+
@@ -467,7 +466,7 @@ func (c *cli) classifySecrets(ns string, values, existing map[string]string, sel
 type placeholderError struct{ ns, name, suggestion string }
 
 func (e placeholderError) Error() string {
-	return fmt.Sprintf(`%s has no stored value for %s to keep; run "%s", `+
+	return fmt.Sprintf(`%s is not an existing secret or password, so %s is not a valid value; run "%s", `+
 		`or "confman copy" if another namespace has it`, e.name, redactedValue, e.suggestion)
 }
 

@@ -248,7 +248,7 @@ func TestWritePathIsIndependent(t *testing.T) {
 				continue
 			}
 			decls[src.Defs[f.Name]] = f
-			if f.Recv == nil || mentions(f.Recv, "request") != nil { // a method of request is above the path
+			if f.Recv == nil || mentions(f.Recv, "request", "copyRequest") != nil { // a method of request is above the path
 				continue
 			}
 			takesWrite := func(field *ast.Field) bool { return mentions(field.Type, "write", "pendingWrite") != nil }

@@ -688,12 +688,12 @@ func (c *cluster) loseAllButBackups(names ...string) {
 func (n *node) followRestoreAdvice(t *testing.T) {
 	t.Helper()
 	_, st, _ := n.status()
-	command := found(st.Reason, `run "(.* -restore .*?)"`)
+	command := found(st.Reason, `run ".*? (-config .* -restore .*?)"`)
 	if command == nil {
 		t.Fatalf("%s suggests no command: %q", n.id, st.Reason)
 	}
 	n.stop()
-	if code, _, stderr := runNode(t, t.TempDir(), strings.Fields(command[0])[1:]...); code != 0 {
+	if code, _, stderr := runNode(t, t.TempDir(), strings.Fields(command[0])...); code != 0 {
 		t.Fatalf("%s: %s", command[0], stderr)
 	}
 	n.forgetOldCluster(t)

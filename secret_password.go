@@ -37,6 +37,12 @@ func embeddedPasswords(value string) (passwords []string) {
 	return passwords
 }
 
+// isHiddenInExport reports whether -hide writes redactedValue in place of a stored value. Importing that
+// placeholder keeps exactly these values.
+func isHiddenInExport(key, value string) bool {
+	return isEncrypted(value) || looksLikePassword(key, value)
+}
+
 // mayBeKillSwitch reports whether a value that looks like a password could be a word that turns a feature
 // off, as in PASSWORD_RESET=paused. It is neither random nor a known kind of credential.
 func mayBeKillSwitch(value string) bool {

@@ -369,15 +369,14 @@ func (m *approvalModel) propose(who *modelCredential, ns string) {
 	dryRun := m.n.request(m.t, w.method, w.target+"&dry-run", w.body)
 	before := m.n.request(m.t, "GET", "/api/v1/config/"+ns, "")
 	resp := m.send(who, proposed)
-	if dryRun.status != http.StatusOK || len(decodeDiff(m.t, dryRun)) == 0 {
-		m.wantRefused("nothing to propose", resp, dryRun.status)
-		return
-	}
 
 	// A dry run only notes the refusals that a client can avoid after it.
 	hasNote := func(code stableCode) bool { return strings.Contains(string(dryRun.body), string(code)) }
 	switch {
-	case repeatsTemporary || hasNote(codeTemporarySource):
+	case dryRun.status != http.StatusOK || len(decodeDiff(m.t, dryRun)) == 0 && !hasNote(codeRestated):
+		m.wantRefused("nothing to propose", resp, dryRun.status)
+		return
+	case repeatsTemporary || hasNote(codeTemporarySource) || hasNote(codeRestated) || hasNote(codeTemporaryResumed):
 		m.wantRefused("temporary value", resp, http.StatusConflict)
 		return
 	case hasNote(codePlaintextRefused):

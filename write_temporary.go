@@ -281,10 +281,10 @@ func (v *view) describeRest(p *pendingWrite, plan schedule, ended []string) stri
 	return "; the rest of that change still reverts: " + truncate(joinFirst(rest, maxNamedKeys), 500)
 }
 
-// checkNoTemporaryRepeated refuses a proposal that repeats a temporary value. A proposal holds only the keys
-// that change, so that value would still revert, and the others would not.
+// checkNoTemporaryRepeated refuses a proposal that repeats or resumes a temporary value. A proposal holds only
+// the keys that change, and one duration, so that value would revert without the others, or never.
 func (v *view) checkNoTemporaryRepeated(p *pendingWrite, plan schedule) error {
-	repeated := plan.restated
+	repeated := uniqueStrings(plan.restated, plan.resumed)
 	if p.revertAfter == 0 && v.plan(p.cmd, v.namespace(p.cmd.NS)).writes != nil {
 		repeated = slices.Concat(repeated, plan.repeated)
 	}
@@ -294,7 +294,7 @@ func (v *view) checkNoTemporaryRepeated(p *pendingWrite, plan schedule) error {
 	}
 	var lastDue int64
 	for _, key := range repeated {
-		lastDue = max(lastDue, plan.have[key].due)
+		lastDue = max(lastDue, plan.have[key].due, p.resumed[key].due)
 	}
 	slices.Sort(repeated)
 	return errConflict.quotef("nothing was proposed, because this repeats a temporary change to %[1]s, which would still revert; "+
