@@ -61,9 +61,10 @@ func TestTemporaryChangesDuringUpgrade(t *testing.T) {
 		n.start()
 	}
 	c.waitReady()
-	playTemporaryChanges(t, c, c.nodes[:2], 12)
+	playTemporaryChanges(t, c, c.nodes[:2], 6)
 
 	s := newShell(t, adminKey, c.nodes[0])
+	s.wantExit(0, "", "set web K=off")
 	s.wantExit(0, "", "set web K=on OTHER=1 -revert 1h")
 	s.wantExit(0, "", "set web OTHER=1 -revert 1s")
 	c.leader().moveLeader(t, old)

@@ -57,6 +57,8 @@ func mayBeKillSwitch(value string) bool {
 // wordLike matches a word, an acronym, a number, or a symbol other than those that join words.
 var wordLike = regexp.MustCompile(`\p{Lu}?[\p{Ll}\p{Lo}\p{M}]+|\p{Lu}+|\p{N}+|[^-_.,=:]`)
 
+var scatteredDigits = regexp.MustCompile(`[0-9]([A-Za-z]+[0-9]+){2}`)
+
 // looksGenerated reports whether text consists of fragments that are too short to be words. The patterns of
 // randomValue miss most passwords with symbols, and match DisabledUntil2027.
 func looksGenerated(text string) bool {
@@ -68,7 +70,7 @@ func looksGenerated(text string) bool {
 	switch {
 	case length < minLength, strings.Contains(text, " "): // a message may quote an ID
 		return false
-	case slices.ContainsFunc(fragments, isTooLong):
+	case slices.ContainsFunc(fragments, isTooLong), scatteredDigits.MatchString(text):
 		return true
 	case len(fragments) == len(words):
 		return false
