@@ -114,7 +114,7 @@ func (c copyRequest) sourceChanges(v *view, w write, extras *responseExtras) (ch
 func (c copyRequest) withLifetimes(v *view, past *restoration, changes []change, extras *responseExtras) ([]change, error) {
 	rev, isTemporary := c.desired.rev, past.w.revertAfter != 0
 	candidates := v.temporaryKeys(c.ns)
-	if past.past.ignoresRestatements {
+	if past.ignoresRestatements {
 		candidates = uniqueStrings(candidates, c.keys)
 	}
 	repeated := v.repeatedValues(c.ns, candidates, changes, func(key string) bool {

@@ -199,7 +199,7 @@ func (p *pastReader) wasKept(key string, rev uint64, next *eventRecord) bool {
 
 // A restoration derives the changes of one write from past values.
 type restoration struct {
-	past   *pastReader
+	*pastReader
 	target string // the namespace to write
 	w      write
 
@@ -214,7 +214,7 @@ func (v *view) newRestoration(w write, source, target string, now time.Time) *re
 	clear(w.resumed) // of an earlier plan
 	past := v.newPastReader(source, now)
 	past.ignoresRestatements = w.origin.isRestore && isRollbackComment(w.comment)
-	return &restoration{past: past, target: target, w: w}
+	return &restoration{pastReader: past, target: target, w: w}
 }
 
 // change returns the change that restores a past state of a key, unless the key needs none. A temporary write
@@ -222,11 +222,11 @@ func (v *view) newRestoration(w write, source, target string, now time.Time) *re
 func (r *restoration) change(key string, state priorValue) (_ change, ok bool) {
 	want := forever(state)
 	if r.w.revertAfter == 0 {
-		want = r.past.lifetimeOf(key, state)
+		want = r.lifetimeOf(key, state)
 	}
-	have := r.past.v.currentLifetime(r.target, key, r.past.reverts)
+	have := r.v.currentLifetime(r.target, key, r.reverts)
 	isStillOn := have.isTemporary() && have.value.equal(state) && !want.equal(forever(state))
-	if isStillOn && !r.past.ignoresRestatements { // it may have been turned on again, and must not end early
+	if isStillOn && !r.ignoresRestatements { // it may have been turned on again, and must not end early
 		want = temporarily(state, have.due, want.beneath)
 	}
 	hasExpired := !want.value.equal(state)
@@ -240,7 +240,7 @@ func (r *restoration) change(key string, state priorValue) (_ change, ok bool) {
 		r.redacted = append(r.redacted, key)
 		return change{}, false
 	}
-	if hasExpired || !want.value.equal(state) {
+	if hasExpired {
 		r.expired = append(r.expired, key)
 	}
 	if want.equal(have) {
@@ -258,7 +258,7 @@ func (r *restoration) changesAt(changes []change, revisionOf func(key string) ui
 		return changes
 	}
 	for _, ch := range changes {
-		if ch, ok := r.change(ch.Key, r.past.v.stateAt(r.past.ns, ch.Key, revisionOf(ch.Key))); ok {
+		if ch, ok := r.change(ch.Key, r.v.stateAt(r.ns, ch.Key, revisionOf(ch.Key))); ok {
 			restored = append(restored, ch)
 		}
 	}
@@ -267,14 +267,14 @@ func (r *restoration) changesAt(changes []change, revisionOf func(key string) ui
 
 // wasTemporary reports whether the value that a key had at a revision was meant to end.
 func (r *restoration) wasTemporary(key string, rev uint64) bool {
-	state := r.past.v.stateAt(r.past.ns, key, rev)
-	return !r.past.lifetimeOf(key, state).equal(forever(state))
+	state := r.v.stateAt(r.ns, key, rev)
+	return !r.lifetimeOf(key, state).equal(forever(state))
 }
 
 // undeleted returns the changes with which a copy of revision rev adds the keys that were deleted only
 // temporarily then. It names those that it must leave out: a client can neither encrypt nor schedule them.
 func (r *restoration) undeleted(rev uint64, extras *responseExtras) (changes []change) {
-	v, ns := r.past.v, r.past.ns
+	v, ns := r.v, r.ns
 	var missing []string
 	for live, tombstone := range joinByName(v.entries(ns, "", ""), v.records(bucketDeleted, ns, "", "")) {
 		key := cmp.Or(live, tombstone).name()
@@ -286,7 +286,7 @@ func (r *restoration) undeleted(rev uint64, extras *responseExtras) (changes []c
 		if state.Value != nil || state.redacted || state.Revision == 0 {
 			continue
 		}
-		switch l := r.past.lifetimeOf(key, state); {
+		switch l := r.lifetimeOf(key, state); {
 		case l.beneath.Value == nil:
 		case l.isTemporary() || l.beneath.change(key).isSecret():
 			missing = append(missing, key)
