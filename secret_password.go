@@ -6,7 +6,9 @@ package main
 
 import (
 	_ "embed"
+	"iter"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 	"sync"
@@ -27,7 +29,7 @@ func looksLikePassword(name, value string) bool {
 
 // embeddedPasswords returns the passwords in the URLs and connection strings of a value.
 func embeddedPasswords(value string) (passwords []string) {
-	for _, slot := range patternLists["passwordSlot"]() {
+	for slot := range patternsFor("passwordSlot", value) {
 		for _, m := range slot.FindAllStringSubmatch(value, -1) {
 			if !matchesList("placeholder", m[1]) {
 				passwords = append(passwords, m[1])
@@ -98,7 +100,7 @@ func mayBePassword(name, value string) bool {
 }
 
 // maxPreviewScan is the size above which the CLI hides a value without scanning it, which would
-// take seconds per megabyte. Browsers are fast enough to need no limit.
+// take most of a second per megabyte. Browsers are fast enough to need no limit.
 const maxPreviewScan = 16 << 10
 
 func isPasswordField(words, value string) bool {
@@ -141,7 +143,7 @@ func isSuspectField(words, value string) bool {
 // a test. It needs no valid syntax.
 func hasField(text string, test func(words, value string) bool) bool {
 	const maxValue = 200 // characters, as in the web UI; keeps the scan linear
-	for _, field := range patternLists["fieldName"]() {
+	for field := range patternsFor("fieldName", text) {
 		for _, at := range field.FindAllStringSubmatchIndex(text, -1) {
 			name, rest := text[at[2]:at[3]], firstRunes(text[at[1]:], maxValue)
 			if test(nameWords(name), fieldValue(rest)) {
@@ -164,7 +166,7 @@ func firstRunes(text string, n int) string {
 
 // fieldValue returns the value at the start of text, without its quotes.
 func fieldValue(text string) string {
-	for _, pattern := range patternLists["fieldValue"]() {
+	for pattern := range patternsFor("fieldValue", text) {
 		if m := pattern.FindStringSubmatch(text); m != nil {
 			return m[1]
 		}
@@ -182,20 +184,56 @@ var camelCaseBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 
 // matchesList reports whether any pattern of the named list matches text.
 func matchesList(list, text string) bool {
-	return slices.ContainsFunc(patternLists[list](), func(p *regexp.Regexp) bool { return p.MatchString(text) })
+	for pattern := range patternsFor(list, text) {
+		if pattern.MatchString(text) {
+			return true
+		}
+	}
+	return false
+}
+
+// patternsFor returns the patterns of the named list that may match text. Searching for their literals
+// is much faster than running them.
+func patternsFor(list, text string) iter.Seq[*regexp.Regexp] {
+	return func(yield func(*regexp.Regexp) bool) {
+		for _, p := range patternLists[list]() {
+			if hasLiterals(text, p.tree) && !yield(p.compiled()) {
+				return
+			}
+		}
+	}
+}
+
+// hasLiterals reports false if text lacks a literal that every match of re contains.
+func hasLiterals(text string, re *syntax.Regexp) bool {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return re.Flags&syntax.FoldCase != 0 || strings.Contains(text, string(re.Rune))
+	case syntax.OpConcat, syntax.OpCapture, syntax.OpPlus:
+		return !slices.ContainsFunc(re.Sub, func(sub *syntax.Regexp) bool { return !hasLiterals(text, sub) })
+	case syntax.OpAlternate:
+		return slices.ContainsFunc(re.Sub, func(sub *syntax.Regexp) bool { return hasLiterals(text, sub) })
+	}
+	return true
+}
+
+// A listedPattern is one pattern of patternsJS.
+type listedPattern struct {
+	tree     *syntax.Regexp
+	compiled func() *regexp.Regexp
 }
 
 //go:embed console/patterns.js
 var patternsJS string
 
-// patternLists holds the lists in patternsJS by name. Each is compiled on first use.
+// patternLists holds the lists in patternsJS by name. Each is parsed on first use.
 var patternLists = splitPatternLists(patternsJS)
 
-func splitPatternLists(source string) map[string]func() []*regexp.Regexp {
-	lists := map[string]func() []*regexp.Regexp{}
+func splitPatternLists(source string) map[string]func() []listedPattern {
+	lists := map[string]func() []listedPattern{}
 	for _, declaration := range strings.Split(source, "\nexport const ")[1:] {
 		name, body, _ := strings.Cut(declaration, " = [")
-		lists[name] = sync.OnceValue(func() (list []*regexp.Regexp) {
+		lists[name] = sync.OnceValue(func() (list []listedPattern) {
 			for line := range strings.Lines(body) {
 				literal, ok := strings.CutPrefix(strings.TrimSpace(line), "/")
 				if !ok || strings.HasPrefix(literal, "/") { // not a pattern, or a comment
@@ -203,7 +241,9 @@ func splitPatternLists(source string) map[string]func() []*regexp.Regexp {
 				}
 				pattern, flags, _ := strings.CutLast(strings.TrimSuffix(literal, ","), "/")
 				flags = strings.ReplaceAll(flags, "u", "") // RE2 always matches Unicode
-				list = append(list, regexp.MustCompile("(?"+flags+":"+pattern+")"))
+				pattern = "(?" + flags + ":" + pattern + ")"
+				tree, _ := syntax.Parse(pattern, syntax.Perl) // TestPatternLists compiles them all
+				list = append(list, listedPattern{tree, sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })})
 			}
 			return list
 		})

@@ -1073,7 +1073,7 @@ func TestMayBePassword(t *testing.T) {
 	}
 }
 
-// TestPatternLists checks that the CLI finds every pattern in console/patterns.js.
+// TestPatternLists checks that the CLI finds every pattern in console/patterns.js, and skips none that matches.
 func TestPatternLists(t *testing.T) {
 	t.Parallel()
 	got := 0
@@ -1083,6 +1083,22 @@ func TestPatternLists(t *testing.T) {
 	other := regexp.MustCompile(`(?m)^( *//.*|export const \w+ = \[|\]|)\n`)
 	if want := strings.Count(other.ReplaceAllString(patternsJS, ""), "\n"); got != want {
 		t.Errorf("got %d patterns, want %d", got, want)
+	}
+	for _, c := range slices.Concat(documentedPasswords(t), passwordEdgeCases()) {
+		checkNoPatternSkipped(t, nameWords(c.Name), c.Value)
+	}
+}
+
+func checkNoPatternSkipped(t *testing.T, texts ...string) {
+	t.Helper()
+	for _, list := range patternLists {
+		for _, p := range list() {
+			for _, text := range texts {
+				if !hasLiterals(text, p.tree) && p.compiled().MatchString(text) {
+					t.Errorf("%s matches %q, but is skipped", p.compiled(), text)
+				}
+			}
+		}
 	}
 }
 
@@ -1095,6 +1111,7 @@ func FuzzPasswordDetection(f *testing.F) {
 		if looksLikePassword(name, value) && !mayBePassword(name, value) && !strings.Contains(value, "age1") {
 			t.Errorf("%s=%q is detected but not hidden", name, value)
 		}
+		checkNoPatternSkipped(t, nameWords(name), value)
 	})
 }
 
