@@ -713,6 +713,9 @@ func TestServerBesideBackup(t *testing.T) {
 	n.waitForStatus(t, http.StatusServiceUnavailable, n.dailyBackup())
 	const advice = `daily\.backup.* -restore .*to start empty`
 	newShell(t, adminKey, n).waitForStatusOutput(1, `^node1 .*`+advice)
+	if code, _, stderr := newShell(t, adminKey, n).run("", "get", "app", "k"); code != 1 || found(stderr, "("+advice+")") == nil {
+		t.Errorf("get: got exit code %d, %s; want the same advice", code, stderr)
+	}
 	eventually(t, waitTimeout, func() error {
 		if found(n.logOutput(), `(level=WARN.*`+advice+`)`) == nil {
 			return errors.New("the log has no advice")
