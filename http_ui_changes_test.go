@@ -874,9 +874,9 @@ func TestConsoleSideEffects(t *testing.T) {
 		d.waitText("permanent: HOST, ZONE", "#dialog")
 		d.wantUnconfirmed()
 		d.fill("Comment", "it stays")
-		d.confirm()
-		wantTemporary(d)
+		d.press("Ctrl+Enter")
 		d.waitText("keeps HOST, ZONE")
+		wantTemporary(d)
 	})
 
 	tm.run(t, "undo over a temporary value", func(d *desk) {

@@ -301,6 +301,7 @@ func TestMaxBytesPerWrite(t *testing.T) {
 	c := sharedSingle(t)
 	n := c.leader()
 	value, keys := strings.Repeat("x", 1<<20), map[string]any{}
+	small := n.put(t, "much", "first", "1").Revision
 	for i := range 20 {
 		key := fmt.Sprint("k", i)
 		if resp := n.request(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); resp.status != 201 {
@@ -315,7 +316,7 @@ func TestMaxBytesPerWrite(t *testing.T) {
 	for _, tc := range []struct{ method, path, body string }{
 		{"PATCH", "much", string(deleteAll)},
 		{"PATCH", "much?dry-run", string(deleteAll)},
-		{"PUT", "much?from=much@0", ""},
+		{"PUT", fmt.Sprint("much?from=much@", small), ""},
 		{"PUT", "much-2?from=much&dry-run", ""},
 		{"PUT", "much-2?from=much", ""},
 		{"PUT", "much?raw", "A=1"},
