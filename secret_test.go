@@ -1201,6 +1201,11 @@ func TestKillSwitchOrPassword(t *testing.T) {
 			t.Errorf("%q is not excused", value)
 		}
 	}
+	for _, value := range []string{"{private-key}", "Bearer {jwt}", "use {github-token}", "postgres://shop:correcthorse@localhost"} {
+		if mayBeKillSwitch(fakeTokens.Replace(value)) {
+			t.Errorf("%q is excused", value)
+		}
+	}
 
 	const letters, digits = "abcdefghijklmnopqrstuvwxyz", "0123456789"
 	alphanumeric, r := letters+strings.ToUpper(letters)+digits, seededRand(t)
