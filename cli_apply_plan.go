@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -30,7 +31,7 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 	if err := checkNewKeys(len(f.settings), len(existing)); err != nil {
 		return p, fmt.Errorf("%s: %w", f.name, err)
 	}
-	keys := newKeySet(maps.Keys(existing))
+	keys := indexValues(existing)
 	if f.format == formatEnv {
 		p.desired, err = f.resolveVariables(keys)
 		dropTypes(existing, p.desired)
@@ -57,7 +58,7 @@ func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err erro
 		for _, d := range p.differences {
 			changes = append(changes, d.change())
 		}
-		if err := keys.namesAfter(changes).check(); err != nil {
+		if err := keys.newCollisions(changes).check(); err != nil {
 			return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
 		}
 	}
@@ -84,16 +85,14 @@ func dropTypes(existing, desired map[string]typedValue) {
 }
 
 // resolveVariables returns the settings of a .env file by key.
-func (f namespaceFile) resolveVariables(keys keySet) (map[string]typedValue, error) {
-	if err := keys.names.check(); err != nil {
+func (f namespaceFile) resolveVariables(keys *keyIndex) (map[string]typedValue, error) {
+	if err := keys.collisions().check(); err != nil {
 		return nil, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
 	}
 	values, nameOf := map[string]typedValue{}, map[string]string{}
 	for _, s := range f.settings {
-		key, err := keys.resolve(s.name)
-		if err != nil {
-			return nil, err
-		}
+		key, _ := keys.find(s.name, byVariable, nil) // only a collision is ambiguous
+		key = cmp.Or(key, s.name)
 		if other, dup := nameOf[key]; dup && values[key].Value != s.value {
 			return nil, fmt.Errorf("%s: %s and %s both refer to the key %s; remove one", f.name, other, s.name, key)
 		}
@@ -243,14 +242,14 @@ func (p *plan) resolveRecipients() {
 }
 
 // resolveOmitted deletes the keys that the file omits, and names those that it keeps instead.
-func (p *plan) resolveOmitted(keys keySet) {
+func (p *plan) resolveOmitted(keys *keyIndex) {
 	var secrets, shadowed, rules []string
 	for _, key := range slices.Sorted(maps.Keys(p.existing)) {
 		if _, isListed := p.desired[key]; isListed {
 			continue
 		}
 		// HTTP_PROXY hides http_proxy from "confman get", so a .env file deletes the two together.
-		visible := keys.names.keys[envName(key)]
+		visible := keys.owner(envName(key))
 		isShadowed := p.format == formatEnv && visible != key
 		_, isVisibleListed := p.desired[visible]
 		isVisibleKept := isVisibleListed || isEncrypted(p.existing[visible].Value)

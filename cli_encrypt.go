@@ -97,23 +97,16 @@ func newEncryptedFile(current namespaceData, values, types, keys map[string]stri
 // key, a secret with the same variable name, also in .NET's spelling. Both probably hold the same
 // credential, so the new one must be encrypted too. The entry is zero if there is none.
 func predecessors(current namespaceData) func(key string) entry {
-	byVariable, byDotnetID := map[string]entry{}, map[string][]entry{}
-	for _, key := range slices.Sorted(maps.Keys(current.entries)) {
-		e := current.entries[key]
-		if !isEncrypted(e.Value) {
-			continue
+	var secrets keyIndex
+	for key, e := range current.entries {
+		if isEncrypted(e.Value) {
+			secrets.add(key)
 		}
-		if byVariable[envName(key)].Key != envName(key) {
-			byVariable[envName(key)] = e
-		}
-		byDotnetID[dotnetID(key)] = append(byDotnetID[dotnetID(key)], e)
 	}
 	return func(key string) entry {
-		e := cmp.Or(current.entries[key], byVariable[envName(key)])
-		for _, secret := range byDotnetID[dotnetID(key)] {
-			if e.Key == "" && isDotnetTwin(key, secret.Key) {
-				return secret
-			}
+		e, exists := current.entries[key]
+		if found := secrets.spellings(key); !exists && found != nil {
+			return current.entries[cmp.Or(secrets.owner(envName(key)), found[0])]
 		}
 		return e
 	}

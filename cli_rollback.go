@@ -63,14 +63,14 @@ func (c *cli) checkReversible(differences []difference) error {
 
 // encryptedPlaintext returns the key of a secret that differences put in the place of plaintext, or "".
 func encryptedPlaintext(differences []difference) string {
-	plaintext := variableIndex{}
+	plaintext := new(keyIndex)
 	for _, d := range differences {
 		if d.From != nil && !isEncrypted(d.From.Value) {
 			plaintext.add(d.Key)
 		}
 	}
 	for _, d := range differences {
-		if d.change().isSecret() && plaintext.find(d.Key) != nil {
+		if d.change().isSecret() && plaintext.spellings(d.Key) != nil {
 			return d.Key
 		}
 	}

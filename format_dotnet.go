@@ -21,53 +21,17 @@ var dotnetKey = strings.NewReplacer("/", "__", ":", "__").Replace
 
 func hasDotnetLevels(key string) bool { return strings.Contains(key, "__") }
 
-// dotnetID is settingID for a key that may be spelled like a variable of .NET, in any letter case.
-func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
-
-// nestedName returns the variable name that all spellings of a nested setting have in common.
-// The separator before an index is optional; see listIndex.
-func nestedName(key string) string { return envName(strings.ReplaceAll(dotnetID(key), "/[", "[")) }
-
-// isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
-func isDotnetTwin(a, b string) bool {
-	usesLevels := hasDotnetLevels(a) || hasDotnetLevels(b)
-	return usesLevels && dotnetID(a) == dotnetID(b)
-}
-
-// secretSpellings returns, for each new key with __ that names a stored secret, the key of that
-// secret. A second key would hold the same credential, probably in plaintext.
-func secretSpellings[V any](stored map[string]typedValue, keys map[string]V) (map[string]string, error) {
-	secrets := maps.Clone(stored)
-	maps.DeleteFunc(secrets, func(_ string, v typedValue) bool { return !isEncrypted(v.Value) })
-	spellings, candidates := map[string]string{}, groupKeys(secrets, dotnetID)
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if _, exists := stored[key]; exists || !hasDotnetLevels(key) {
-			continue
-		}
-		switch found := candidates[dotnetID(key)]; {
-		case len(found) > 1:
-			return nil, ambiguousKeyError(key, found)
-		case len(found) == 1:
-			spellings[key] = found[0]
-		}
-	}
-	return spellings, nil
-}
-
-// nestedID is id for a key that may have __ between levels.
-func (m *merger) nestedID(key string) string { return m.id(nestedKey(key)) }
-
 // applyDotnetKeys handles the keys of over that name an existing setting in .NET's spelling. It
 // respells a key with __. For .NET, it also applies a key that leads into an item of an array, and
 // removes it from over.
 func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format string, args ...any)) error {
 	byID := groupKeys(m.values, m.id)
-	byNestedID := groupKeys(m.values, m.nestedID)
-	own := groupKeys(over, m.nestedID)
+	asLevels := func(key string) string { return m.id(nestedKey(key)) }
+	byLevelsID, own := groupKeys(m.values, asLevels), groupKeys(over, asLevels)
 	parsed, edited := map[string]*docNode{}, map[string]bool{} // by earlier key
 	for _, key := range slices.Sorted(maps.Keys(over)) {
 		v := over[key]
-		id := m.nestedID(key)
+		id := asLevels(key)
 		if !hasDotnetLevels(key) && !m.isDotnet {
 			continue
 		}
@@ -77,7 +41,7 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 			continue
 		}
 
-		if found := byNestedID[id]; found != nil {
+		if found := byLevelsID[id]; found != nil {
 			switch {
 			case !hasDotnetLevels(key):
 			case len(found) > 1:
@@ -91,7 +55,7 @@ func (m *merger) applyDotnetKeys(over map[string]layerValue, warn func(format st
 
 		// The setting may be inside a value, unless this layer replaces that value too.
 		for outer, path := range splitLevels(nestedKey(key)) {
-			found := byNestedID[m.id(outer)]
+			found := byLevelsID[m.id(outer)]
 			if own[m.id(outer)] != nil {
 				break
 			}

@@ -23,6 +23,14 @@ func isDotnetFile(path string) bool {
 	return matches
 }
 
+// caseRule returns the nameRules that a file adds if it is one for .NET.
+func caseRule(isDotnet bool) nameRules {
+	if isDotnet {
+		return inAnyCase
+	}
+	return 0
+}
+
 // A layerValue is a value in a merge, with its origin.
 type layerValue struct {
 	typedValue
@@ -62,11 +70,6 @@ func (m *merger) id(key string) string {
 	return settingID(key)
 }
 
-var wordSeparators = strings.NewReplacer("-", "", "_", "")
-
-// looseID is the same for keys that some frameworks treat as one, and others do not.
-func looseID(key string) string { return wordSeparators.Replace(strings.ToLower(settingID(key))) }
-
 // add merges the next layer, which it consumes. The layer may change or remove only the earlier
 // keys that allows accepts.
 func (m *merger) add(ns string, over map[string]layerValue, allows func(key string) bool) error {
@@ -88,8 +91,8 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 
 	before := maps.Clone(m.values)
 	replacedBy := m.removeRelatives(over)
-	spellings, err := respell(m.values, over, m.id)
-	if err != nil {
+	spellings, err := indexKeys(maps.Keys(m.values)).findAll(maps.Keys(over), bySeparators|caseRule(m.isDotnet))
+	if err = cmp.Or(err, checkDistinct(spellings)); err != nil {
 		return fmt.Errorf("%s: %s", ns, asProblem(err).detail)
 	}
 	maps.Copy(replacedBy, m.removeLists(over))
@@ -121,7 +124,7 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 	for _, key := range slices.Compact(changed) {
 		old := before[key]
 		override := over[key].key // -allow has accepted it, and with __ it has another variable name
-		isNamed := hasDotnetLevels(override) && m.nestedID(override) == m.nestedID(key)
+		isNamed := hasDotnetLevels(override) && m.id(nestedKey(override)) == m.id(nestedKey(key))
 		isAllowed := allows(key)
 		if !isAllowed && old.isField {
 			isAllowed = allows(old.key) // the object that holds the field
@@ -141,7 +144,7 @@ func (m *merger) add(ns string, over map[string]layerValue, allows func(key stri
 
 // duplicateNotes warns about the keys of one layer that name the same setting.
 func (m *merger) duplicateNotes(layer map[string]layerValue) (notes []string) {
-	groups := groupKeys(layer, m.nestedID)
+	groups := groupKeys(layer, func(key string) string { return m.id(nestedKey(key)) })
 	for _, id := range slices.Sorted(maps.Keys(groups)) {
 		if keys := groups[id]; len(keys) > 1 {
 			notes = append(notes, strings.Join(keys, " and ")+" name the same setting, so the application may read either; delete one")
@@ -155,12 +158,11 @@ const msgStaysString = "%s stays a string, although it overrides a value of type
 // rivalFinder returns a function that finds the current key which a new one seems meant to
 // override, or "". Among variables, such a key may be overridden, so "confman get" hides it.
 func (m *merger) rivalFinder() func(key string) (rival, advice string) {
-	byID := groupKeys(m.values, m.id)
-	similar := groupKeys(m.values, looseID)
-	byVariable := groupKeys(m.values, envName)
-	byDotnetID := groupKeys(m.values, dotnetID)
+	joinWords := strings.NewReplacer("-", "", "_", "").Replace // Spring reads max-age as maxAge
+	words := func(key string) string { return joinWords(dotnetID(key)) }
+	byID, byWords, byName := groupKeys(m.values, m.id), groupKeys(m.values, words), groupKeys(m.values, envName)
 	return func(key string) (string, string) {
-		for _, other := range slices.Concat(similar[looseID(key)], byVariable[envName(key)], byDotnetID[dotnetID(key)]) {
+		for _, other := range slices.Concat(byWords[words(key)], byName[envName(key)]) {
 			if m.id(other) != m.id(key) {
 				return other, "spell them alike if they are one setting"
 			}

@@ -1,39 +1,107 @@
-// This file defines when two keys are one setting.
+// This file decides when two keys are one setting, and which stored key a name means.
 //
-//   - In a document, they are if they differ only in their separators: see settingID.
-//   - Among variables, they are if one hides the other, as DB_POOL does db/pool: see hides. The
-//     leader refuses to add the second of such a pair; see write_spelling.go.
-//   - A command that writes a setting uses the key that is stored: see storedSpellings.
-//   - A comparison matches the keys of different namespaces by the variable that they set, but
-//     distinguishes other alphabets: see spellingID.
+// Each kind of output has one identity, under which its layers override each other:
+//
+//	Key           Variables     Nested files   .NET
+//	              envName       settingID      dotnetID
+//	db/pool.max   DB_POOL_MAX   db/pool/max    db/pool/max
+//	Db:Host       DB_HOST       Db/Host        db/host
+//	Db__Host      DB__HOST      Db__Host       db/host
+//	2fa-code      _2FA_CODE     2fa-code       2fa-code
+//	Fee.Север     FEE_СЕВЕР     Fee/Север      fee/север
+//
+// A name in a command or a file means the key that is spelled like it. If there is none, it means the
+// key of the first rule that has any; see keyIndex.find.
+//
+//	Name          Stored key           Rule
+//	PORT          port                 byVariable
+//	Db__Password  secret db/password   bySecret
+//	db.pool       db/pool              bySeparators
+//	Db.Pool       db/pool              bySeparators, with inAnyCase
+//	db/pool       DB_POOL              byTwin, in both directions
+//	Db__Pool      db/pool              byLevels, in both directions
+//	port          PORT                 none, because an application can get both variables
+//	max-age       max/age              none, although they collide as variables
+//
+// The web UI has envName too. testdata/conventions.txt holds the cases that both must pass.
 
 package main
 
 import (
+	"iter"
 	"maps"
 	"slices"
 	"strings"
 	"unicode"
 )
 
-var settingSeparators = strings.NewReplacer(".", "/", ":", "/")
+// envName returns the variable name of a key.
+func envName(key string) string {
+	name := strings.Map(envRune, key)
+	if name != "" && name[0] <= '9' {
+		return "_" + name
+	}
+	return name
+}
 
-// settingID returns the same string for keys that name the same setting. Spring reads a/b and a.b
-// as one property, and .NET a/b and a:b.
-func settingID(key string) string { return settingSeparators.Replace(key) }
+// envRune returns what a character of a key is in its variable name. Outside ASCII, only those that
+// a name in a .env file cannot have become an underscore, or all words of one length would be alike.
+func envRune(r rune) rune {
+	switch {
+	case 'a' <= r && r <= 'z':
+		return r - 'a' + 'A'
+	case 'A' <= r && r <= 'Z' || '0' <= r && r <= '9':
+		return r
+	case r <= unicode.MaxASCII || isInvisible(r) || strings.ContainsRune(curlyQuotes, r):
+		return '_'
+	}
+	// The dotless i would turn into ASCII, and browsers have no single character for a titlecase one.
+	if upper := unicode.ToUpper(r); upper > unicode.MaxASCII && !unicode.IsTitle(upper) {
+		return upper
+	}
+	return r
+}
 
-// hasLevels reports whether a key has a separator, and so has other spellings.
-func hasLevels(key string) bool { return strings.Contains(dotnetID(key), "/") }
+// asciiRune is envRune with an underscore for every character outside ASCII.
+func asciiRune(r rune) rune {
+	if r > unicode.MaxASCII {
+		return '_'
+	}
+	return envRune(r)
+}
+
+// settingID identifies a setting in a nested file. Spring reads a/b and a.b as one property, and .NET
+// a/b and a:b.
+var settingID = strings.NewReplacer(".", "/", ":", "/").Replace
+
+// dotnetID identifies a setting for .NET, which also has __ between levels, and ignores letter case.
+func dotnetID(key string) string { return settingID(strings.ToLower(nestedKey(key))) }
+
+// nestedName returns the variable name of a key's dotnetID, which its overrides have in every output.
+// The separator before an index is optional; see listIndex.
+func nestedName(key string) string { return envName(strings.ReplaceAll(dotnetID(key), "/[", "[")) }
+
+// variableNames returns the variable names under which to search for the spellings of a key.
+func variableNames(key string) []string {
+	return slices.Compact([]string{envName(key), envName(nestedKey(key)), envName(dotnetKey(key))})
+}
 
 // hides reports whether the key owner takes the only variable that another key could have, as DB_POOL
 // does for db/pool. It is false for HTTP_PROXY and http_proxy, because "confman run" passes both, and
 // for the keys that configure Confman, which it reads only as they are spelled.
 func hides(owner, key string) bool {
-	return !isShellVariable(key) && owner == envName(key) && owner != recipientsKey && owner != rulesKey
+	return owner != key && !isShellVariable(key) && owner == envName(key) && owner != recipientsKey && owner != rulesKey
 }
 
-// areTwins reports whether one of two keys hides the other.
+// areTwins reports whether one of two keys hides the other. The leader refuses to add the second of
+// such a pair; see write_spelling.go.
 func areTwins(a, b string) bool { return hides(a, b) || hides(b, a) }
+
+// isDotnetTwin reports whether two keys name one setting, and at least one of them does so with __.
+func isDotnetTwin(a, b string) bool {
+	usesLevels := hasDotnetLevels(a) || hasDotnetLevels(b)
+	return usesLevels && dotnetID(a) == dotnetID(b)
+}
 
 // isHidden reports whether another of keys hides key.
 func isHidden[V any](keys map[string]V, key string) bool {
@@ -50,64 +118,157 @@ func groupKeys[V any](values map[string]V, id func(string) string) map[string][]
 	return groups
 }
 
-// respell returns, for each key of over that base spells differently, the key of base. An exact
-// match comes first. It is a conflict if a key could mean two, or two keys could mean one.
-func respell[V any](base, over map[string]V, id func(string) string) (map[string]string, error) {
-	spellings := map[string]string{}
-	claimed := map[string]string{}
-	candidates := groupKeys(base, id)
-	for _, key := range slices.Sorted(maps.Keys(over)) {
-		if _, exact := base[key]; exact {
-			continue
+// A keyIndex holds keys by their identities. The zero value is empty.
+type keyIndex struct {
+	variables map[string][]string   // sorted, by envName
+	dotnet    map[string][]string   // by dotnetID; nil until it is needed
+	values    map[string]typedValue // if they are known
+}
+
+func indexKeys(keys iter.Seq[string]) *keyIndex {
+	x := new(keyIndex)
+	for key := range keys {
+		x.add(key)
+	}
+	return x
+}
+
+// indexValues is indexKeys for an index that knows which keys are secrets.
+func indexValues(values map[string]typedValue) *keyIndex {
+	x := indexKeys(maps.Keys(values))
+	x.values = values
+	return x
+}
+
+func (x *keyIndex) add(key string) {
+	if x.variables == nil {
+		x.variables = map[string][]string{}
+	}
+	name := envName(key)
+	if i, exists := slices.BinarySearch(x.variables[name], key); !exists {
+		x.variables[name], x.dotnet = slices.Insert(x.variables[name], i, key), nil
+	}
+}
+
+func (x *keyIndex) has(key string) bool { return slices.Contains(x.variables[envName(key)], key) }
+
+// owner returns the key that supplies a variable: the only one with that name, or else the one that
+// is spelled like it, as HTTP_PROXY is beside http_proxy. Otherwise it returns "".
+func (x *keyIndex) owner(name string) string {
+	switch keys := x.variables[name]; {
+	case len(keys) == 1:
+		return keys[0]
+	case slices.Contains(keys, name):
+		return name
+	}
+	return ""
+}
+
+// spellings returns the keys that are the same variable as key, also in .NET's spelling.
+func (x *keyIndex) spellings(key string) []string {
+	if x.variables == nil {
+		return nil
+	}
+	if x.dotnet == nil {
+		x.dotnet = map[string][]string{}
+		for _, keys := range x.variables {
+			for _, key := range keys {
+				x.dotnet[dotnetID(key)] = append(x.dotnet[dotnetID(key)], key)
+			}
 		}
-		found := slices.DeleteFunc(slices.Clone(candidates[id(key)]), func(other string) bool {
-			_, exact := over[other]
-			return exact
-		})
+	}
+	same := x.variables[envName(key)]
+	twins := slices.DeleteFunc(slices.Clone(x.dotnet[dotnetID(key)]), func(other string) bool {
+		return slices.Contains(same, other) || !isDotnetTwin(key, other)
+	})
+	slices.Sort(twins)
+	return append(slices.Clip(same), twins...)
+}
+
+// nameRules select the ways in which a name can mean a key; see the top of this file.
+type nameRules uint8
+
+const (
+	byVariable nameRules = 1 << iota
+	bySecret             // a second key would hold the same credential, probably in plaintext
+	bySeparators
+	inAnyCase
+	byTwin
+	byLevels // not for a write, because without -env dotnet the two are different variables
+
+	bySpelling = bySecret | bySeparators | byTwin // for the keys of a file or a namespace
+	asTyped    = byVariable | bySpelling          // for the arguments of a command
+)
+
+// find returns the key that a name means, or "". It returns a 409 if that could be several. listed
+// holds the other names of the same file, if any; no other separators lead to a key that is among them.
+func (x *keyIndex) find(name string, rules nameRules, listed map[string]bool) (string, error) {
+	if x.has(name) {
+		return name, nil
+	}
+	candidates := x.variables[envName(name)]
+	if rules&(inAnyCase|byLevels) != 0 || hasDotnetLevels(name) {
+		candidates = x.spellings(name)
+	}
+	means := func(rule nameRules, key string) bool {
+		switch rule {
+		case byVariable:
+			return envName(key) == name
+		case bySecret:
+			return isEncrypted(x.values[key].Value) && hasDotnetLevels(name) && isDotnetTwin(key, name)
+		case bySeparators:
+			a, b := settingID(key), settingID(name)
+			return !listed[key] && (a == b || rules&inAnyCase != 0 && strings.EqualFold(a, b))
+		case byTwin:
+			return areTwins(key, name)
+		}
+		return rule == byLevels && isDotnetTwin(key, name)
+	}
+	for rule := byVariable; rule <= byLevels; rule <<= 1 {
+		found := slices.DeleteFunc(slices.Clone(candidates), func(key string) bool { return rules&rule == 0 || !means(rule, key) })
 		switch {
-		case len(found) == 0:
+		case len(found) == 1:
+			return found[0], nil
 		case len(found) > 1:
-			return nil, ambiguousKeyError(key, found)
-		case claimed[found[0]] != "":
-			return nil, errConflict.quotef("%s and %s both refer to the key %s; remove one", claimed[found[0]], key, found[0])
-		default:
-			spellings[key], claimed[found[0]] = found[0], key
+			return "", ambiguousKeyError(name, found)
 		}
 	}
-	return spellings, nil
+	return "", nil
 }
 
-func ambiguousKeyError(key string, found []string) error {
-	return errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other", key, found[0], found[1])
+func ambiguousKeyError(name string, found []string) error {
+	return errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other",
+		truncate(name, 100), truncate(found[0], 100), truncate(found[1], 100))
 }
 
-// storedSpellings returns, for each of keys that stored lacks, the key under which it has that
-// setting, if any. id is as for respell. Several keys can have the same result.
-func storedSpellings(stored, keys map[string]typedValue, id func(string) string) (map[string]string, error) {
-	spellings, err := respell(stored, keys, id)
-	if err != nil {
-		return nil, err
+// findAll returns the key of each name in a file that means another spelling.
+func (x *keyIndex) findAll(names iter.Seq[string], rules nameRules) (map[string]string, error) {
+	sorted, listed, keys := slices.Sorted(names), map[string]bool{}, map[string]string{}
+	for _, name := range sorted {
+		listed[name] = true
 	}
-	secrets, err := secretSpellings(stored, keys)
-	if err != nil {
-		return nil, err
+	for _, name := range sorted {
+		key, err := x.find(name, rules, listed)
+		if err != nil {
+			return nil, err
+		}
+		if key != "" && key != name {
+			keys[name] = key
+		}
 	}
-	maps.Copy(spellings, secrets)
+	return keys, nil
+}
 
-	byVariable := groupKeys(stored, envName)
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if _, exists := stored[key]; exists || spellings[key] != "" {
-			continue
+// checkDistinct returns a 409 if two names in a result of findAll mean one key.
+func checkDistinct(keys map[string]string) error {
+	nameOf := map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(keys)) {
+		if other := nameOf[keys[name]]; other != "" {
+			return errConflict.quotef("%s and %s both refer to the key %s; use only one", other, name, keys[name])
 		}
-		twins := slices.DeleteFunc(slices.Clone(byVariable[envName(key)]), func(other string) bool { return !areTwins(key, other) })
-		switch {
-		case len(twins) > 1:
-			return nil, ambiguousKeyError(key, twins)
-		case len(twins) == 1:
-			spellings[key] = twins[0]
-		}
+		nameOf[keys[name]] = name
 	}
-	return spellings, nil
+	return nil
 }
 
 // checkVisible returns a 409 if a write sets a key, but neither sets nor deletes the stored one that
@@ -126,47 +287,48 @@ func checkVisible[V any](stored map[string]V, set, deleted []string) error {
 	return nil
 }
 
-// spellingID returns the variable name of a key, but keeps the characters that are not ASCII.
-// Otherwise all Russian or Chinese words of one length would be the same setting.
-func spellingID(key string) string {
-	name := envName(key)
-	if !strings.ContainsFunc(key, func(r rune) bool { return r > unicode.MaxASCII }) {
-		return name
-	}
-	id, runes := []rune(name), []rune(key)
-	for i, r := range runes {
-		if r <= unicode.MaxASCII {
-			continue
+// collisions holds two keys for each variable that has several, and no owner.
+type collisions map[string][2]string
+
+func (x *keyIndex) collisions() collisions {
+	found := collisions{}
+	for name, keys := range x.variables {
+		if len(keys) > 1 && x.owner(name) == "" {
+			found[name] = [2]string(keys)
 		}
-		if upper := unicode.ToUpper(r); upper > unicode.MaxASCII { // not so for the dotless i
-			r = upper
-		}
-		id[len(id)-len(runes)+i] = r // a leading digit has a prefix
 	}
-	return string(id)
+	return found
 }
 
-// comparedNames returns a function that gives the same name to the keys of one setting in several
-// namespaces. That is their spellingID, except that a key such as größe takes its variable name if
-// that is a key too, and can mean no other.
-func comparedNames[V any](namespaces ...map[string]V) func(key string) string {
-	meanings := map[string][]string{} // by a variable name that is a key, the IDs that differ from it
-	for _, values := range namespaces {
-		for key := range values {
-			name, id := envName(key), spellingID(key)
-			hasName := func(values map[string]V) bool {
-				_, ok := values[name]
-				return ok
-			}
-			if id != name && slices.ContainsFunc(namespaces, hasName) && len(meanings[name]) < 2 {
-				meanings[name] = slices.Compact(append(meanings[name], id))
+// newCollisions returns the collisions that changes would add.
+func (x *keyIndex) newCollisions(changes []change) collisions {
+	after, isChanged := new(keyIndex), map[string]bool{}
+	for _, ch := range changes {
+		isChanged[ch.Key] = true
+	}
+	for _, ch := range changes {
+		name := envName(ch.Key)
+		if len(x.variables[name]) > 1 && x.owner(name) == "" {
+			continue
+		}
+		if ch.Value != nil {
+			after.add(ch.Key)
+		}
+		for _, key := range x.variables[name] {
+			if !isChanged[key] {
+				after.add(key)
 			}
 		}
 	}
-	return func(key string) string {
-		if name := envName(key); len(meanings[name]) == 1 {
-			return name
-		}
-		return spellingID(key)
+	return after.collisions()
+}
+
+// check returns a 409 if there are any.
+func (c collisions) check() error {
+	if len(c) == 0 {
+		return nil
 	}
+	name := slices.Min(slices.Collect(maps.Keys(c)))
+	return errConflict.quotef("keys %s and %s both map to the variable %s; rename one of them, or use JSON",
+		truncate(c[name][0], 100), truncate(c[name][1], 100), truncate(name, 100))
 }

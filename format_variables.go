@@ -5,8 +5,6 @@
 package main
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -15,28 +13,11 @@ import (
 	"strings"
 )
 
-// envName converts a key to an environment variable name: db/pool.max becomes DB_POOL_MAX.
-func envName(key string) string {
-	name := strings.Map(func(r rune) rune {
-		switch {
-		case 'a' <= r && r <= 'z':
-			return r - 'a' + 'A'
-		case 'A' <= r && r <= 'Z' || '0' <= r && r <= '9':
-			return r
-		}
-		return '_'
-	}, key)
-	if name != "" && name[0] <= '9' {
-		return "_" + name
-	}
-	return name
-}
-
 // renamedVariableNotes warns about the names in a .env file that cannot be passed on as spelled.
 func renamedVariableNotes(settings []setting) []string {
 	var renamed []string
 	for _, s := range settings {
-		if !isShellVariable(s.name) {
+		if !isShellVariable(s.name) && envName(s.name) != s.name {
 			renamed = append(renamed, s.name+" as "+envName(s.name))
 		}
 	}
@@ -44,114 +25,6 @@ func renamedVariableNotes(settings []setting) []string {
 		return nil
 	}
 	return []string{"some names are not valid for variables, so variables and .env files will have " + joinKeys(renamed)}
-}
-
-// An envNameIndex maps environment variable names to a namespace's keys. A key that is spelled
-// exactly like a name takes precedence, so http_proxy and HTTP_PROXY can coexist; the former then
-// has no uppercase name.
-type envNameIndex struct {
-	keys       map[string]string    // by name
-	collisions map[string][2]string // pairs of keys that map to the same name, by that name
-}
-
-func newEnvNameIndex() *envNameIndex {
-	return &envNameIndex{map[string]string{}, map[string][2]string{}}
-}
-
-func (x *envNameIndex) add(key string) {
-	name := envName(key)
-	other, taken := x.keys[name]
-	switch {
-	case !taken || key == name:
-		x.keys[name] = key
-		delete(x.collisions, name)
-	case other != name && other != key:
-		x.collisions[name] = [2]string{min(other, key), max(other, key)}
-	}
-}
-
-// check returns a 409 if two keys map to the same name.
-func (x *envNameIndex) check() error {
-	if len(x.collisions) == 0 {
-		return nil
-	}
-	return x.collisionError(slices.Min(slices.Collect(maps.Keys(x.collisions))))
-}
-
-func (x *envNameIndex) collisionError(name string) error {
-	keys := x.collisions[name]
-	return errConflict.quotef("keys %s and %s both map to the variable %s; rename one of them, or use JSON",
-		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
-}
-
-// variableNames returns the variable name of a key, and those of its spellings for .NET.
-func variableNames(key string) []string {
-	return slices.Compact([]string{envName(key), envName(nestedKey(key)), envName(dotnetKey(key))})
-}
-
-// A variableIndex holds keys by their variable name.
-type variableIndex map[string][]string
-
-func (x variableIndex) add(key string) { x[envName(key)] = append(x[envName(key)], key) }
-
-// find returns the keys that are the same variable as key.
-func (x variableIndex) find(key string) (found []string) {
-	for i, name := range variableNames(key) {
-		for _, other := range x[name] {
-			if i == 0 || isDotnetTwin(key, other) {
-				found = append(found, other)
-			}
-		}
-	}
-	return found
-}
-
-// A keySet indexes the keys of a namespace, both as stored and by environment variable name.
-type keySet struct {
-	exists map[string]bool
-	names  *envNameIndex
-}
-
-func newKeySet(keys iter.Seq[string]) keySet {
-	set := keySet{map[string]bool{}, newEnvNameIndex()}
-	for key := range keys {
-		set.exists[key] = true
-		set.names.add(key)
-	}
-	return set
-}
-
-// resolve returns the key that name refers to: an exact match, or else the key whose environment
-// variable name it is. If there is neither, it returns name.
-func (k keySet) resolve(name string) (string, error) {
-	if k.exists[name] {
-		return name, nil
-	}
-	if _, ambiguous := k.names.collisions[name]; ambiguous {
-		return "", errors.New(asProblem(k.names.collisionError(name)).detail)
-	}
-	return cmp.Or(k.names.keys[name], name), nil
-}
-
-// namesAfter returns the index that changes would lead to, with only the new collisions.
-func (k keySet) namesAfter(changes []change) *envNameIndex {
-	after, changed := newEnvNameIndex(), map[string]bool{}
-	for _, ch := range changes {
-		changed[ch.Key] = true
-		if ch.Value != nil {
-			after.add(ch.Key)
-		}
-	}
-	for key := range k.exists {
-		if !changed[key] {
-			after.add(key)
-		}
-	}
-	maps.DeleteFunc(after.collisions, func(name string, _ [2]string) bool {
-		_, existed := k.names.collisions[name]
-		return existed
-	})
-	return after
 }
 
 // A naming selects the variables that stand for keys. By default a key has its envName, unless that
@@ -171,26 +44,23 @@ type naming struct {
 // exportNaming is the naming of an exported .env file.
 var exportNaming = naming{roundTrip: true, exported: true}
 
-// names returns the key behind each variable, and notes about the keys that it leaves out. The
-// index holds the collisions.
-func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []string, index *envNameIndex) {
+// names returns the key behind each variable, and notes about the keys that it leaves out.
+func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []string, clashes collisions) {
 	sorted := slices.Sorted(keys) // for stable messages
-	byName = map[string]string{}
-	index = newKeySet(slices.Values(sorted)).names
+	index := indexKeys(slices.Values(sorted))
+	byName, clashes = map[string]string{}, index.collisions()
 	for _, key := range sorted {
 		name := envName(key)
 		if n.exported && isShellVariable(key) {
 			name = key
 		}
 
-		_, collides := index.collisions[name]
-		ownsName := !collides && index.keys[name] == key
 		isRenamed := key != name
 		wouldOverrideProtected := !n.roundTrip && isRenamed && isProtectedVariable(name)
 		switch other, taken := byName[name]; {
 		case n.exported && taken:
-			index.collisions[name] = [2]string{other, key}
-		case !n.exported && !ownsName:
+			clashes[name] = [2]string{other, key}
+		case !n.exported && index.owner(name) != key:
 		case wouldOverrideProtected:
 			notes = append(notes, fmt.Sprintf("key %s does not override %s; to override it, rename the key to %[2]s", key, name))
 		default:
@@ -200,18 +70,18 @@ func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []
 			byName[key] = key
 		}
 	}
-	return byName, notes, index
+	return byName, notes, clashes
 }
 
 // variables converts settings to variables. If keys collide on a name, it returns the other
 // variables and a 409.
 func (n naming) variables(values map[string]typedValue) (variables map[string]string, notes []string, err error) {
-	keys, notes, index := n.names(maps.Keys(values))
+	keys, notes, clashes := n.names(maps.Keys(values))
 	variables = map[string]string{}
 	for name, key := range keys {
 		variables[name] = values[key].text()
 	}
-	return variables, notes, index.check()
+	return variables, notes, clashes.check()
 }
 
 // render returns settings as a .env file; see formatVariables. The error is a problem.

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode"
 )
 
 // TestDryRun checks that no kind of dry run, on any node, appends to a Raft log.
@@ -282,9 +283,12 @@ func TestPaginationDuringWrites(t *testing.T) {
 func TestEntriesByVariable(t *testing.T) {
 	t.Parallel()
 	ts, r := newTestStore(t, t.TempDir()), seededRand(t)
+	alphabet := []rune("aAb1_.~üÜσςΣɐⱯı北京\u200c\u3000“\U0010ffff")
+	r.Shuffle(len(alphabet), func(i, j int) { alphabet[i], alphabet[j] = alphabet[j], alphabet[i] })
+	alphabet = alphabet[:10] // so that keys share names
 	randomKey := func() (key string) {
 		for range 1 + r.IntN(4) {
-			key += string([]rune("aAb1_.-ü\U0010ffff")[r.IntN(9)])
+			key += string(alphabet[r.IntN(len(alphabet))])
 		}
 		return key
 	}
@@ -313,6 +317,24 @@ func TestEntriesByVariable(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// TestSpellingsOfEveryCharacter checks that the search by variable name can reach every key.
+func TestSpellingsOfEveryCharacter(t *testing.T) {
+	t.Parallel()
+	for r := rune(1); r <= unicode.MaxRune; r++ {
+		mapped := envRune(r)
+		if mapped == r && r != '_' {
+			continue
+		}
+		spellings, takesSeparator := nextCharacters([]string{string(mapped)}, 0)
+		if takesSeparator {
+			spellings = separatorRunes()
+		}
+		if _, found := slices.BinarySearch(spellings, r); !found || envRune(mapped) != mapped {
+			t.Errorf("%U becomes %U, and then %U; found among its spellings: %t", r, mapped, envRune(mapped), found)
+		}
+	}
 }
 
 // TestFieldNamesInAnyCase sends the bodies that .NET's default serializer writes.

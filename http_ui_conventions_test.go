@@ -52,7 +52,6 @@ func TestConventions(t *testing.T) {
 		"matches":  func(args []string) any { return patterns{args[0]}.match(args[1]) },
 		"overlap":  func(args []string) any { return patternsOverlap(args[0], args[1]) },
 		"variable": func(args []string) any { return envName(args[0]) },
-		"spelling": func(args []string) any { return spellingID(args[0]) },
 		"finds": func(args []string) any {
 			return (&search{words: args[1:]}).matches(strings.ToLower(args[0]), "", args[0])
 		},

@@ -34,7 +34,7 @@ func TestConsoleConventions(t *testing.T) {
 				return checks[need](ns)
 			},
 			matches: names.matchesPattern, overlap: names.patternsOverlap,
-			variable: names.variableName, spelling: names.spellingID, finds: names.isSpelledIn,
+			variable: names.variableName, finds: names.isSpelledIn,
 		}
 		const {me, namespaces} = access.state
 		const results = %s.map(({Rule, Args}) => rules[Rule](...Args))

@@ -180,9 +180,9 @@ func (v *view) variableKeys(layer nsRevision) (map[string]string, error) {
 	for r := range records {
 		keys = append(keys, r.name())
 	}
-	byName, _, index := naming{}.names(slices.Values(keys))
+	byName, _, clashes := naming{}.names(slices.Values(keys))
 	delete(byName, recipientsKey)
-	if err := index.check(); err != nil {
+	if err := clashes.check(); err != nil {
 		return nil, asProblem(err).inField(layer.ns)
 	}
 	return byName, nil

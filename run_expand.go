@@ -157,12 +157,12 @@ func (ls layers) expandEnv(o *output) error {
 // involvedInReferences returns the layers without most variables that neither have a reference nor are the
 // target of one. Indexing those would slow every start.
 func (ls layers) involvedInReferences() layers {
-	isInvolved := map[string]bool{} // by spellingClass
+	var involved keyIndex
 	note := func(name, value string) {
 		if strings.Contains(value, "${") {
-			isInvolved[spellingClass(name)] = true
+			involved.add(name)
 			for _, match := range referenceName.FindAllStringSubmatch(value, -1) {
-				isInvolved[spellingClass(match[1])] = true
+				involved.add(match[1])
 			}
 		}
 	}
@@ -179,12 +179,12 @@ func (ls layers) involvedInReferences() layers {
 	for i, l := range ls {
 		ls[i].decrypted, ls[i].Entries = map[string]string{}, map[string]typedValue{}
 		for name, value := range l.decrypted {
-			if isInvolved[spellingClass(name)] {
+			if involved.spellings(name) != nil {
 				ls[i].decrypted[name] = value
 			}
 		}
 		for key, v := range l.Entries {
-			if isInvolved[spellingClass(key)] || l.delivery.hasOwnFile(key) {
+			if involved.spellings(key) != nil || l.delivery.hasOwnFile(key) {
 				ls[i].Entries[key] = v
 			}
 		}
@@ -192,10 +192,7 @@ func (ls layers) involvedInReferences() layers {
 	return ls
 }
 
-var referenceName = regexp.MustCompile(`\$\{(\w+)`)
-
-// spellingClass returns what all names by which a reference can find a key have in common.
-func spellingClass(name string) string { return strings.ReplaceAll(envName(name), "_", "") }
+var referenceName = regexp.MustCompile(`\$\{([\pL\pM\pN_]+)`)
 
 // secretStrings returns the merged values that are secret, and of a kind that references can change.
 func (m *merger) secretStrings() (secrets []string) {

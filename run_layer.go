@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -347,6 +348,8 @@ func (limits *layerLimits) register(f *flag.FlagSet) {
 	f.Func("allow", "take only these names, and no secrets, from a layer: `NS=A,B_*`"+repeatableFlag, limits.add)
 }
 
+var allowedName = regexp.MustCompile(`^(?:[\w./-]|[^[:ascii:]\pZ\pC])+$`)
+
 // add parses one use of the flag.
 func (limits *layerLimits) add(text string) error {
 	ns, names, ok := strings.Cut(text, "=")
@@ -361,7 +364,7 @@ func (limits *layerLimits) add(text string) error {
 		if strings.Contains(name, "=") {
 			return errors.New("repeat -allow for each namespace")
 		}
-		if !isID(strings.ReplaceAll(strings.Replace(name, "*", "_", 1), "/", "_"), maxKeyBytes) {
+		if len(name) > maxKeyBytes || !allowedName.MatchString(strings.Replace(name, "*", "_", 1)) {
 			return fmt.Errorf("%q is not a name, or a pattern with one wildcard such as TEXT_*", truncate(name, 100))
 		}
 		(*limits)[ns] = append((*limits)[ns], name)
@@ -393,8 +396,7 @@ func (a allowlist) allows(name string) bool {
 		if !hasWildcard {
 			return name == envName(pattern)
 		}
-		// envName needs a first character, and must not see the wildcard.
-		translated := envName("_" + prefix)[1:] + "*" + envName("_" + suffix)[1:]
+		translated := strings.Map(envRune, prefix) + "*" + strings.Map(envRune, suffix)
 		return matchWildcard(pattern, name) || matchWildcard(translated, name)
 	})
 }
@@ -470,9 +472,9 @@ func (a allowlist) dropCollisions(values map[string]typedValue) {
 	if a == nil {
 		return
 	}
-	collisions := newKeySet(maps.Keys(values)).names.collisions
+	clashes := indexValues(values).collisions()
 	maps.DeleteFunc(values, func(key string, _ typedValue) bool {
-		if _, collides := collisions[envName(key)]; !collides {
+		if _, collides := clashes[envName(key)]; !collides {
 			return false
 		}
 		return !a.allows(envName(key)) && !a.allows(key)

@@ -556,6 +556,7 @@ func (ls layers) overrideNotes(key string, inNested, inVariable layerValue, isDo
 	}
 
 	advice := "delete it, and set " + key
+	hasLevels := func(key string) bool { return strings.Contains(dotnetID(key), "/") }
 	if !hasLevels(key) && hasLevels(override.key) { // the name of a variable is not nested
 		advice = fmt.Sprintf("in %s, delete %s, and set %s", base.ns, key, override.key)
 	}

@@ -295,7 +295,7 @@ type secretOrigin struct {
 }
 
 func newSecretOrigin(key, secret string) secretOrigin {
-	return secretOrigin{key, envName(nestedKey(key)), readHeader(secret), readLabel(secret)}
+	return secretOrigin{key, nestedName(key), readHeader(secret), readLabel(secret)}
 }
 
 func (o secretOrigin) isCopyOf(other secretOrigin) bool {

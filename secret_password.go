@@ -174,9 +174,10 @@ func fieldValue(text string) string {
 	return ""
 }
 
-// nameWords returns a name in uppercase with an underscore before each word, as in _SMTP_PASS.
+// nameWords returns a name in uppercase with an underscore before each word, as in _SMTP_PASS. The
+// patterns know only English words, which Chinese text can adjoin without a space.
 func nameWords(name string) string {
-	return envName("_" + camelCaseBoundary.ReplaceAllString(name, "${1}_$2"))
+	return strings.Map(asciiRune, "_"+camelCaseBoundary.ReplaceAllString(name, "${1}_$2"))
 }
 
 // camelCaseBoundary matches the start of a word in a name such as smtpPass.

@@ -58,7 +58,7 @@ type twinKeys struct {
 
 // addedTwins returns the keys that cmd adds next to their twins.
 func (v *view) addedTwins(cmd *command) (found []twinKeys) {
-	added, isDeleted := variableIndex{}, map[string]bool{}
+	added, isDeleted := new(keyIndex), map[string]bool{}
 	for _, ch := range cmd.Changes {
 		if ch.Value == nil {
 			isDeleted[ch.Key] = true
@@ -66,11 +66,12 @@ func (v *view) addedTwins(cmd *command) (found []twinKeys) {
 			added.add(ch.Key)
 		}
 	}
-	if len(added) == 0 {
+	names := slices.Collect(maps.Keys(added.variables))
+	if names == nil {
 		return nil
 	}
-	for r := range v.entriesByVariable(cmd.NS, slices.Collect(maps.Keys(added))) {
-		for _, key := range added[envName(r.name())] {
+	for r := range v.entriesByVariable(cmd.NS, names) {
+		for _, key := range added.variables[envName(r.name())] {
 			if areTwins(key, r.name()) && !isDeleted[r.name()] {
 				found = append(found, twinKeys{added: key, stored: r.name()})
 			}
@@ -80,9 +81,9 @@ func (v *view) addedTwins(cmd *command) (found []twinKeys) {
 		return found
 	}
 	cache := revertCache{}
-	for r := range v.recordsByVariable(bucketDeleted, cmd.NS, slices.Collect(maps.Keys(added))) {
-		for _, key := range added[envName(r.name())] {
-			isWritten := isDeleted[r.name()] || slices.Contains(added[envName(key)], r.name())
+	for r := range v.recordsByVariable(bucketDeleted, cmd.NS, names) {
+		for _, key := range added.variables[envName(r.name())] {
+			isWritten := isDeleted[r.name()] || added.has(r.name())
 			if areTwins(key, r.name()) && !isWritten && v.currentLifetime(cmd.NS, r.name(), cache).isTemporary() {
 				found = append(found, twinKeys{key, r.name(), true})
 			}

@@ -15,7 +15,7 @@ import {button, badge, callout, secretTools, openDialog, closeDialog, cancelButt
 import {looksLikePassword} from './password.js'
 import {ChangeSet, changesIn, pendingChange} from './changeset.js'
 import {state, watchUser} from './state.js'
-import {isSealed, typeOf, isProduction, siblingsOf, spellingID, variableName} from './services.js'
+import {isSealed, typeOf, isProduction, siblingsOf, variableName} from './services.js'
 import {count, keyName, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -41,10 +41,10 @@ const unfinished = new Map()
  * @returns {Promotion[]}
  */
 function planPromotion(sources, sourceKeys, targets, secrets) {
-  const bySpelling = Map.groupBy(targets, ({key}) => spellingID(key))
+  const bySpelling = Map.groupBy(targets, ({key}) => variableName(key))
   const taken = new Set()
   return sources.flatMap(source => {
-    const spellings = bySpelling.get(spellingID(source.key)) ?? []
+    const spellings = bySpelling.get(variableName(source.key)) ?? []
     const free = spellings.filter(({key}) => !sourceKeys.has(key) && !taken.has(key))
     // Where the target has both db/pool and DB_POOL, applications get only the latter.
     const owner = /^\d|\W/.test(source.key) && free.find(({key}) => key === variableName(source.key))

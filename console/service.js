@@ -9,7 +9,7 @@ import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField
   pageHeader} from './components.js'
 import {changesIn, pendingChange} from './changeset.js'
 import {state, on, emit, canEdit, whyNotEditable, encodeKey, href, viewHref} from './state.js'
-import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey, spellingID} from './services.js'
+import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey, variableName} from './services.js'
 import {count, keyName, mono, number, typeName} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
@@ -38,7 +38,7 @@ function matchSpellings(columns) {
   const all = new Set(columns.flatMap(keys => [...keys]))
   all.delete(recipientsKey)
   const rows = new Map()
-  for (const spellings of Map.groupBy(all, spellingID).values()) {
+  for (const spellings of Map.groupBy(all, variableName).values()) {
     const groups = []
     for (const key of spellings) {
       const isBeside = other => columns.some(keys => keys.has(key) && keys.has(other))

@@ -156,17 +156,12 @@ export function patternsOverlap(a, b) {
   return sharesPrefix && (suffixA.endsWith(suffixB) || suffixB.endsWith(suffixA))
 }
 
-/** Returns the name of a key as an environment variable. */
-export const variableName = key => key.replace(/[^A-Za-z0-9]/gu, '_').toUpperCase().replace(/^\d/, '_$&')
+const separators = /[\0-/:-@[-`{-\x7f\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}‘’‚“”„]/gu
 
-/**
- * Returns the same text for the spellings of a key, such as server/port and SERVER_PORT: its
- * variable name, but with the characters that are not ASCII. See format_spelling.go.
- */
-export const spellingID = key => key.replace(/(\p{ASCII}+)|./gsu, (text, ascii) => {
+/** Returns the name of a key as an environment variable, which its spellings share. See format_spelling.go. */
+export const variableName = key => key.replace(separators, '_').replace(/(\w+)|./gsu, (text, ascii) => {
   const upper = text.toUpperCase()
-  if (ascii) return upper.replace(/[^A-Z0-9]/g, '_')
-  return /^\P{ASCII}$/u.test(upper) ? upper : text // ß would become SS
+  return ascii || /^\P{ASCII}$/u.test(upper) ? upper : text // ß would become SS
 }).replace(/^\d/, '_$&')
 
 /**

@@ -3,7 +3,7 @@
 
 import {quiet, configPath, send, get, getAll, getList, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
-import {affectsRecipients, namesNamespace, rulesKey, recipientsLast, spellingID} from './services.js'
+import {affectsRecipients, namesNamespace, rulesKey, recipientsLast, variableName} from './services.js'
 import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
@@ -117,10 +117,10 @@ export async function watchBaseKeys(base, signal, onChange) {
     const options = {signal, quiet: true, headers: {'Confman-Min-Revision': revision}}
     const keys = state.namespaces.has(base)
       ? await getAll(`/namespaces/${base}/keys`, {limit: 10000}, options).catch(ifUnreadable) : []
-    spellings = new Set(keys.includes(rulesKey) ? [] : keys.map(spellingID)) // rules are not values
+    spellings = new Set(keys.includes(rulesKey) ? [] : keys.map(variableName)) // rules are not values
     onChange()
   })
-  return key => spellings.has(spellingID(key))
+  return key => spellings.has(variableName(key))
 }
 
 /**
