@@ -243,7 +243,7 @@ func (p *plan) resolveRecipients() {
 
 // resolveOmitted deletes the keys that the file omits, and names those that it keeps instead.
 func (p *plan) resolveOmitted(keys *keyIndex) {
-	var secrets, shadowed, rules []string
+	var secrets, shadowed, rules, spared []string
 	for _, key := range slices.Sorted(maps.Keys(p.existing)) {
 		if _, isListed := p.desired[key]; isListed {
 			continue
@@ -258,6 +258,8 @@ func (p *plan) resolveOmitted(keys *keyIndex) {
 			secrets = append(secrets, key)
 		case p.ns == namesNamespace && decidesRecipients(key):
 			rules = append(rules, key)
+		case p.format == formatEnv && mayBeOmitted(key):
+			spared = append(spared, key)
 		case isShadowed && isVisibleKept:
 			shadowed = append(shadowed, key)
 			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %s"`, key, visible, p.ns, shellArgs(key))
@@ -272,7 +274,11 @@ func (p *plan) resolveOmitted(keys *keyIndex) {
 	if rules != nil {
 		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
 	}
-	for _, key := range slices.Concat(secrets, shadowed, rules) {
+	if spared != nil {
+		p.notef(`a .env file does not delete keys outside ASCII, so these are kept: %s; list them, or run "confman rm %s %s"`,
+			joinKeys(spared), p.ns, shellArgs(spared[0]))
+	}
+	for _, key := range slices.Concat(secrets, shadowed, rules, spared) {
 		p.desired[key], p.unmanaged = p.existing[key], append(p.unmanaged, key)
 	}
 }

@@ -921,7 +921,7 @@ func BenchmarkImportExport(b *testing.B) {
 	for _, name := range formatNames {
 		text, err := renderDocument(fileFormat(name), values)
 		if fileFormat(name) == formatEnv {
-			text, err = exportNaming.render(values, envQuote, false)
+			text, err = exportEnvFile(values)
 		}
 		if err != nil {
 			b.Fatal(err)

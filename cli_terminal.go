@@ -186,13 +186,6 @@ func makeVisible(s string) string {
 	return b.String()
 }
 
-// isModifier reports whether emoji or scripts such as Persian need a character that has no glyph.
-func isModifier(r rune) bool {
-	isDirectionMark := r == '\u200e' || r == '\u200f'
-	isFlagTag := '\U000e0020' <= r && r <= '\U000e007f'
-	return isDirectionMark || isFlagTag || unicode.In(r, unicode.Join_Control, unicode.Variation_Selector)
-}
-
 func hasNoGlyph(r rune) bool {
 	return r > unicode.MaxASCII && unicode.In(r, unicode.Cf, unicode.Zl, unicode.Zp, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
 }

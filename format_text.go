@@ -14,8 +14,9 @@ import (
 
 const byteOrderMark = "\ufeff"
 
-const msgInvalidUTF8 = `invalid UTF-8; retype the character, or if the whole file is in Windows-1252 or Latin-1, ` +
-	`convert it with "iconv -f WINDOWS-1252 -t UTF-8"`
+// The bytes do not reveal the encoding, and iconv garbles the text without an error if it is given another.
+const msgInvalidUTF8 = `invalid UTF-8; retype the character, or convert the file with "iconv -f ENCODING -t UTF-8", naming the ` +
+	`encoding that it was saved in, such as WINDOWS-1252 (Western), WINDOWS-1251 (Cyrillic), GB18030 (Chinese) or CP932 (Japanese)`
 
 var errNULBytes = errBadRequest.errorf("the file contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do; " +
 	"save it as UTF-8")

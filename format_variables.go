@@ -84,15 +84,30 @@ func (n naming) variables(values map[string]typedValue) (variables map[string]st
 	return variables, notes, clashes.check()
 }
 
-// render returns settings as a .env file; see formatVariables. The error is a problem.
-func (n naming) render(values map[string]typedValue, quote func(string) string, plain bool) ([]byte, error) {
-	variables, _, err := n.variables(values)
-	if err != nil {
-		return nil, err
+// omitNonASCII removes the variables whose names have other characters, and returns those names. A shell
+// takes such a line for a command, and Kubernetes refuses such a key.
+func omitNonASCII(variables map[string]string) (omitted []string) {
+	for name := range variables {
+		if !isASCII(name) {
+			omitted = append(omitted, name)
+			delete(variables, name)
+		}
 	}
-	text, err := formatVariables(variables, quote, plain)
-	return []byte(text), err
+	slices.Sort(omitted)
+	return omitted
 }
+
+// omittedNotes reports the result of omitNonASCII.
+func omittedNotes(names []string, advice string) []string {
+	if names == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("left out %s, because names must be ASCII there; %s", truncate(joinKeys(names), 1000), advice)}
+}
+
+// mayBeOmitted reports whether a .env file can lack a key, although it was written from the whole
+// namespace. Such a file must not delete that key.
+func mayBeOmitted(key string) bool { return !isASCII(envName(key)) }
 
 // A layeredVariable is a variable that one or more layers supply.
 type layeredVariable struct {

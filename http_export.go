@@ -20,7 +20,16 @@ import (
 // getEnvFile returns a namespace as NAME=VALUE lines.
 func (s *server) getEnvFile(c *request) error {
 	return s.sendRendered(c, formatEnv, func(values map[string]typedValue, _ renderLimit) ([]byte, error) {
-		return naming{own: c.query.Has("own"), roundTrip: true}.render(values, shellQuote, c.query.Has("plain"))
+		variables, _, err := naming{own: c.query.Has("own"), roundTrip: true}.variables(values)
+		if err != nil {
+			return nil, err
+		}
+		omitted := omitNonASCII(variables)
+		text, err := formatVariables(variables, shellQuote, c.query.Has("plain"))
+		if err == nil {
+			c.setNotes(omittedNotes(omitted, "use map or format"))
+		}
+		return []byte(text), err
 	})
 }
 
@@ -31,8 +40,7 @@ func (s *server) getMap(c *request) error {
 	})
 }
 
-// exportFile returns a namespace as a file in ?format, without its recipients. headerNote has any
-// warnings, separated by tabs, which no key can contain.
+// exportFile returns a namespace as a file in ?format, without its recipients.
 func (s *server) exportFile(c *request) error {
 	format, err := parseFormat(c.query.Get("format"))
 	if err != nil {
@@ -41,19 +49,33 @@ func (s *server) exportFile(c *request) error {
 	return s.sendRendered(c, format, func(values map[string]typedValue, limit renderLimit) (file []byte, err error) {
 		delete(values, recipientsKey)
 		if format == formatEnv {
-			file, err = exportNaming.render(values, envQuote, false)
+			file, err = exportEnvFile(values)
 		} else {
 			file, err = limit.render(format, values)
 		}
 		if err != nil {
 			return nil, err
 		}
-		if notes := exportNotes(format, values); len(notes) > 0 {
-			const maxBytes = 2000 // proxies limit headers
-			c.w.Header().Set(headerNote, truncate(strings.Join(notes, "\t"), maxBytes))
-		}
+		c.setNotes(exportNotes(format, values))
 		return file, nil
 	})
+}
+
+func exportEnvFile(values map[string]typedValue) ([]byte, error) {
+	variables, _, err := exportNaming.variables(values)
+	if err != nil {
+		return nil, err
+	}
+	text, err := formatEnvFile(variables, false)
+	return []byte(text), err
+}
+
+// setNotes puts any notes into headerNote. It separates them by tabs, which no key can contain.
+func (c *request) setNotes(notes []string) {
+	const maxBytes = 2000 // proxies limit headers
+	if len(notes) > 0 {
+		c.w.Header().Set(headerNote, truncate(strings.Join(notes, "\t"), maxBytes))
+	}
 }
 
 // exportNotes returns the warnings of "confman export" about a namespace that renders in a format.

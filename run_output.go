@@ -22,7 +22,7 @@ type delivery struct {
 	files     []managedFile
 	dotnet    bool // name variables as .NET expects
 	filesOnly bool // nothing is passed as a variable
-	noSlashes bool // the name of a variable cannot have a slash, as in a Kubernetes object
+	isObject  bool // the variables are keys of a Kubernetes object, which have only ASCII and no slash
 	expand    bool // -expand: replace every ${NAME} in values, or fail; see run_expand.go
 	asStored  bool // replace none
 }
@@ -205,8 +205,14 @@ func (ls layers) sameOutput(other layers) bool {
 // warnings returns what is doubtful about the variables and files that the layers yield.
 func (ls layers) warnings() []string {
 	o := ls.output()
-	if slices.ContainsFunc(ls[0].delivery.files, func(f managedFile) bool { return f.format == formatEnv }) {
-		o.notes = append(o.notes, envFileNotes(o.env, true)...)
+	d, omitted := ls[0].delivery, omitNonASCII(o.env)
+	if d.dotnet && omitted != nil {
+		omitted = ls.publicNames(omitted)
+	}
+	if slices.ContainsFunc(d.files, func(f managedFile) bool { return f.format == formatEnv }) {
+		o.notes = slices.Concat(o.notes, envFileNotes(o.env, true), omittedNotes(omitted, "use JSON or YAML instead of a .env file"))
+	} else if d.isObject && !d.filesOnly {
+		o.notes = append(o.notes, omittedNotes(omitted, "use -file with JSON or YAML instead of variables")...)
 	}
 	return uniqueStrings(o.notes, ls.missingExpandNotes()) // each file has its own merge
 }
@@ -263,7 +269,7 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 }
 
 // dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
-// levels. With noSlashes, it also returns the keys in which it has split the name of a field.
+// levels. For an object, it also returns the keys in which it has split the name of a field.
 func (d delivery) dotnetEnv(values map[string]typedValue) (env map[string]string, splitKeys []string, err error) {
 	env = map[string]string{}
 	keyByName := map[string]string{}
@@ -274,7 +280,7 @@ func (d delivery) dotnetEnv(values map[string]typedValue) (env map[string]string
 		}
 		name = strings.ReplaceAll(name, ":", "__")
 		splitName := dotnetKey(name) // finds duplicates; see slashesToColons
-		if d.noSlashes && name != splitName {
+		if d.isObject && name != splitName {
 			name = splitName
 			splitKeys = append(splitKeys, key)
 		}
@@ -378,9 +384,11 @@ func (ls layers) renderFiles() (contents [][]byte, err error) {
 		case f.isDocument():
 			contents[i], err = f.render(o.files[i])
 		default:
-			text, _ := formatEnvFile(o.env, false) // only plain output can fail
+			variables := maps.Clone(o.env)
+			omitNonASCII(variables)
+			text, _ := formatEnvFile(variables, false) // only plain output can fail
 			contents[i] = []byte(text)
-			err = checkLimitedValues(o.env, func(name string) bool { return ls[ls.last(name)].allowed != nil || o.limited[name] })
+			err = checkLimitedValues(variables, func(name string) bool { return ls[ls.last(name)].allowed != nil || o.limited[name] })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("cannot write %s: %w", f.path, err)

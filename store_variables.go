@@ -50,7 +50,7 @@ func newVariableSearch(names []string) (s variableSearch) {
 // isReleasedCLI reports whether names may be those that the CLI of 3e0afbd9 asks for before a write. Its
 // variable names have only ASCII. Delete this and isLossy in the next release.
 func isReleasedCLI(names []string) bool {
-	return slices.Contains(names, recipientsKey) && !slices.ContainsFunc(names, func(name string) bool { return !isShellVariable(name) })
+	return slices.Contains(names, recipientsKey) && isASCII(strings.Join(names, ""))
 }
 
 // entriesAt yields the selected entries as of rev, which must not have been trimmed.

@@ -320,6 +320,7 @@ func (spec syncSpec) render(ls layers) (kubeData, error) {
 	data := kubeData{}
 	if files == nil {
 		data = ls.commandEnv()
+		omitNonASCII(data)
 	}
 	for i, f := range files {
 		const suffix = "_BASE64"

@@ -1534,6 +1534,26 @@ func TestSyncSlashInField(t *testing.T) {
 	})
 }
 
+// TestSyncOtherAlphabets checks that an object lacks the names that Kubernetes refuses, and that the
+// warning names no field of a secret.
+func TestSyncOtherAlphabets(t *testing.T) {
+	t.Parallel()
+	syncTest(t, "secret/web shop", func(w *syncWorld) {
+		w.set("fee/север=1", "fee/запад=2", "NAME=shop")
+		w.wantData(kubeData{"NAME": "shop"})
+		w.wantLogged("FEE_ЗАПАД, FEE_СЕВЕР", 1)
+	})
+	syncTest(t, "secret/web -env dotnet shop", func(w *syncWorld) {
+		w.revision++
+		w.receive(0, jsonSecretLayer(&apiClient{delivery: w.delivery}, int(w.revision), "Tokens", `{"тайна":1,"a":2}`))
+		time.Sleep(time.Minute)
+		w.pass()
+		w.wantData(kubeData{"Tokens__a": "2", "Plain": "1"})
+		w.wantLogged("left out Tokens", 1)
+		w.wantLogged("тайна", 0)
+	})
+}
+
 // TestSyncSeveralGates checks which gate a pod with two gates and two containers fails.
 func TestSyncSeveralGates(t *testing.T) {
 	t.Parallel()

@@ -119,6 +119,10 @@ func withoutStrings(list, exclude []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return excluded[s] })
 }
 
+func isASCII(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r >= utf8.RuneSelf })
+}
+
 func everyKey(string) bool { return true }
 
 // containsAny reports whether list contains an element of wanted.

@@ -58,12 +58,14 @@ setInterval(() => {
   for (const element of document.querySelectorAll('time')) element.textContent = timeFormats.get(element)()
 }, 10e3)
 
-// The invisible characters that need no label: a CRLF line ending, and the parts of emoji.
+// The invisible characters that need no label: a CRLF line ending, the parts of emoji, and the joiners of
+// scripts such as Persian.
 const harmless = [
   String.raw`\r\n`,
   String.raw`(?<=[\p{Extended_Pictographic}\p{Emoji_Modifier}]\ufe0f?)[\u200d\ufe0f]`,
   String.raw`(?<=[\d#*])\ufe0f\u20e3`, // a keycap
   String.raw`(?<=\u{1f3f4}[\u{e0061}-\u{e007a}]{0,5})[\u{e0061}-\u{e007a}\u{e007f}]`, // the flag of a region
+  String.raw`(?<=[[\p{L}\p{M}]--[\p{scx=Latin}\p{sc=Cyrillic}\p{sc=Greek}\p{Default_Ignorable_Code_Point}]])[\u200c\u200d]`,
 ].join('|')
 const invisible = String.raw`(?!${harmless})[[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}]--[ \t\n]]`
 
@@ -76,7 +78,9 @@ const maxLabels = 100 // in one text; thousands take seconds to lay out
 export function markInvisible(text, hasStart = true, hasEnd = true) {
   if (!/[^ -~]|^ | $/.test(text)) return [text] // the full pattern is slow to compile
   const trailing = '(?<!\\s)\\s+$' // the lookbehind keeps it from scanning a run once per character
-  const pattern = [hasStart && '^\\s+', hasEnd && trailing, invisible].filter(Boolean).join('|')
+  const hasWideSpaces = /[\p{sc=Han}\p{sc=Hiragana}\p{sc=Katakana}\p{sc=Hangul}]/u.test(text)
+  const inner = hasWideSpaces ? '(?!\\u3000)' + invisible : invisible
+  const pattern = [hasStart && '^\\s+', hasEnd && trailing, inner].filter(Boolean).join('|')
   const parts = text.split(new RegExp(`(${pattern})`, 'v'), 2 * maxLabels)
   return [...parts, text.slice(parts.join('').length)]
     .map((part, i) => i % 2 && part ? h('span.invisible', {'data-label': describeInvisible(part)}, part) : part)
