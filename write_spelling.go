@@ -1,13 +1,17 @@
 // This file keeps a write from giving a setting a second key, when applications would get only one
-// of them. format_spelling.go defines such twins.
+// of them. format_spelling.go defines such twins. It also warns about a key that looks like another.
 
 package main
 
 import (
+	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
+	"unicode"
 )
 
 // checkSpellings refuses a write that adds the twin of a key that stays. A write may add both, and a
@@ -97,6 +101,55 @@ func (v *view) wereTogether(ns string, t twinKeys) bool {
 	deletion := v.modRevision(ns, t.added)
 	r, err := v.recordAt(ns, t.stored, max(deletion, 1)-1)
 	return err == nil && r != nil // no restore reaches a revision that has been trimmed
+}
+
+// misleadingKeyNotes warns about the keys in which a word mixes alphabets that have letters of the same
+// shape, or a level starts or ends with a space.
+func misleadingKeyNotes(keys []string) (notes []string) {
+	isSpace := func(r rune) bool { return unicode.IsSpace(r) || r == '\u200b' || r == '\ufeff' }
+	hasOuterSpace := func(level string) bool { return strings.TrimFunc(level, isSpace) != level }
+	var mixed, spaced []string
+	for _, key := range keys {
+		if r := foreignLetter(key); r != 0 {
+			mixed = append(mixed, fmt.Sprintf("%s (%c is %[2]U)", key, r))
+		}
+		if slices.ContainsFunc(strings.Split(key, "/"), hasOuterSpace) {
+			spaced = append(spaced, strconv.Quote(key))
+		}
+	}
+	if mixed != nil {
+		notes = append(notes, "check these new keys, in which a word mixes Latin with Cyrillic or Greek letters: "+joinKeys(mixed))
+	}
+	if spaced != nil {
+		notes = append(notes, "check these new keys, in which a name starts or ends with a space: "+joinKeys(spaced))
+	}
+	return notes
+}
+
+// foreignLetter looks for a word that has both Latin letters and Cyrillic or Greek ones. It returns the
+// first of the rarer kind, or 0.
+func foreignLetter(key string) rune {
+	if isASCII(key) {
+		return 0
+	}
+	for word := range strings.FieldsFuncSeq(key, func(r rune) bool { return !unicode.In(r, unicode.L, unicode.M, unicode.N) }) {
+		var latin, other []rune
+		for _, r := range word {
+			if unicode.Is(unicode.Latin, r) {
+				latin = append(latin, r)
+			} else if unicode.In(r, unicode.Cyrillic, unicode.Greek) {
+				other = append(other, r)
+			}
+		}
+		switch {
+		case latin == nil || other == nil:
+		case len(latin) < len(other):
+			return latin[0]
+		default:
+			return other[0]
+		}
+	}
+	return 0
 }
 
 // twinLocks makes a write wait for the earlier ones that set the twins of its keys, so that
