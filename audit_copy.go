@@ -170,6 +170,9 @@ func (c copyRequest) amend(v *view, w write, changes []change, redacted []string
 	if c.isRestore() {
 		return changes, nil
 	}
+	if w.isDryRun() && !c.prune {
+		c.noteSpellings(v, changes, extras)
+	}
 	return changes, v.checkCopyStaysTemporary(w, c.desired, c.ns, changes, extras)
 }
 
@@ -214,6 +217,17 @@ func (v *view) keysBelow(ns, key string) (keys []string) {
 		keys = append(keys, r.name())
 	}
 	return keys
+}
+
+// noteSpellings tells a client which keys it should write in place of those that a copy would add.
+func (c copyRequest) noteSpellings(v *view, changes []change, extras *responseExtras) {
+	var keys, pairs []string
+	for _, ch := range changes {
+		if stored := v.otherSpelling(ch.Key, c.desired, nsRevision{c.ns, latestRevision}); stored != nil {
+			keys, pairs = append(keys, ch.Key, stored.name()), append(pairs, ch.Key+" as "+stored.name())
+		}
+	}
+	extras.addNote(codeOtherSpelling, keys, fmt.Sprintf("%s has these settings in another spelling: %s", c.ns, joinKeys(pairs)))
 }
 
 // checkCopySource returns a 404 unless source can be copied to the namespace target. The source

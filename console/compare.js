@@ -11,7 +11,7 @@ import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTa
 import {parseTime} from './time.js'
 import {canEdit, href, viewHref, go} from './state.js'
 import {isSealed, typeOf, isProduction, isValidNamespace, recipientsKey, splitName} from './services.js'
-import {ago, count, number, typeName} from './format.js'
+import {ago, count, keyName, mono, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -72,6 +72,7 @@ export async function compareView({ns, args}, signal) {
       canCopy && h('td.select', isSelectable(row) &&
         checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
       h('th.key', {scope: 'row'}, settingName(ns, row.key),
+        row.from && row.from.key !== row.key && h('p.hint', 'from ', mono(keyName(row.from.key))),
         row.author && h('p.hint', `by ${row.author.updatedBy} `, ago(row.author.updatedAt))),
       sides(row, isInherited(row), from, to)),
   })
@@ -85,9 +86,10 @@ export async function compareView({ns, args}, signal) {
   }
 
   function draw() {
-    for (const key of selected) if (!rows.some(row => row.key === key)) selected.delete(key)
+    for (const key of selected) if (!rows.some(row => row.key === key && isSelectable(row))) selected.delete(key)
     table.show(rows, emptyState('check', 'No differences'))
-    const copy = () => isRestore ? restore(from, [...selected]) : copySettings(from, to, [...selected])
+    const copy = () => isRestore ? restore(from, [...selected])
+      : copySettings(from, to, rows.filter(({key}) => selected.has(key)).map(row => row.from.key))
     fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
       button(isRestore ? 'Restore…' : `Copy to ${to}…`, copy, {kind: 'primary'})))
   }

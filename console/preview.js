@@ -4,7 +4,7 @@
 import {review, diffList, serverWarning} from './review.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, lastRuleHelp} from './secrets.js'
 import {isConfigEvent} from './store.js'
-import {quiet, configPath, send, previewWrite, get, findNote, ifMissing} from './api.js'
+import {quiet, configPath, batchRequest, send, previewWrite, get, getEntry, findNote, ifMissing} from './api.js'
 import {callout, openDialog, cancelButton, submitButton} from './components.js'
 import {watchUser} from './state.js'
 import {isSealed, spellMarks} from './services.js'
@@ -116,20 +116,21 @@ async function previewBatch(ns, plan) {
   const aboutSecrets = ['access-gained', 'access-lost', 'unlabelled', 'plaintext-refused']
     .map(code => findNote(body, code))
   const aboutReverts = [...restated, findNote(body, 'revert-ended')] // they depend on the duration; see revertNotes
-  const moot = [lastRule, temporary, ...aboutReverts, ...isCopy ? aboutSecrets : []] // a copy leaves secrets to the CLI
+  const aboutSkipped = (body.codedNotes ?? []).filter(({code, keys}) =>
+    ['variable-collision', 'other-spelling'].includes(code) && keys.every((key, i) => i % 2 || skipped.has(key)))
+  const moot = [lastRule, temporary, ...aboutReverts, ...aboutSkipped]
+  if (isCopy) moot.push(...aboutSecrets) // a copy leaves secrets to the CLI
   const isRoutine = note => note.startsWith('kept the keys that the file lacks') // the import page has said so
   const warnings = notesOf(body).filter(note => !isRoutine(note) && !moot.some(other => other?.text === note))
   const left = body.left ?? []
-  return {
+  const skippedNotes = [
+    await explainSkipped(ns, left),
+    exposed.map(({key}) => callout('warning', 'Skipped: ', mono(key), ' is a secret and must be replaced individually.')),
+    forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
+  ]
+  const preview = {
     request, rows, left,
-    notes: [
-      warnings.map(serverWarning),
-      await explainSkipped(ns, left),
-      exposed.map(({key}) =>
-        callout('warning', 'Skipped: ', mono(key), ' is a secret and must be replaced individually.')),
-      forCLI.length > 0 && copyCommandHelp(planned.query.from, ns, forCLI),
-      rows.length > 1 && h('p.muted', summarize(rows)),
-    ],
+    notes: [warnings.map(serverWarning), skippedNotes, rows.length > 1 && h('p.muted', summarize(rows))],
     temporaryKeys: query.revert ? rows.map(({key}) => key)
       : [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
     keepNotes: restated.map(({text}) => text),
@@ -138,6 +139,27 @@ async function previewBatch(ns, plan) {
     emptyText: left.length ? 'Nothing to undo.' : undefined,
     refusal: lastRule && lastRuleHelp(lastRule.keys),
   }
+  const spellings = findNote(body, 'other-spelling')
+  if (!spellings || findNote(body, 'temporary-resumed')) return preview // a batch has only one deadline
+  const respelled = await previewRespelled(ns, preview, spellings.keys)
+  return respelled ? {...respelled, notes: [callout('info', spellings.text), skippedNotes, respelled.notes]} : preview
+}
+
+/**
+ * Previews a copy as a batch that updates the target's own keys, because the server copies only to the
+ * same key. pairs has each copied key, followed by the target's. It returns null if no row needs that.
+ */
+async function previewRespelled(ns, {request: {query}, rows, temporaryKeys}, pairs) {
+  const stored = new Map(pairs.flatMap((key, i) => i % 2 ? [] : [[key, pairs[i + 1]]]))
+  if (!rows.some(({key}) => stored.has(key))) return null
+  const keyOf = key => stored.get(key) ?? key
+  const changes = await Promise.all(rows.map(async ({key, to}) => {
+    const {value, type} = to ?? await getEntry(ns, key) // a row that repeats a temporary value has none
+    return [keyOf(key), {value, type, restate: !!query.key}]
+  }))
+  const preview = await previewBatch(ns, {ns, request: batchRequest(ns, changes)})
+  const changed = new Set(preview.rows.map(({key}) => key))
+  return {...preview, temporaryKeys: temporaryKeys.map(keyOf).filter(key => changed.has(key))}
 }
 
 /** Makes the request of a copy or a restore leave out some keys, and returns the other rows. */
