@@ -12,25 +12,36 @@ import (
 	"testing"
 )
 
-// modelSettings are the settings of TestSpellingModel, each with its spellings. The two fees share a
-// variable.
-var modelSettings = []struct {
+// A modelSetting is a setting of TestSpellingModel.
+type modelSetting struct {
 	variable string
-	keys     []string
-}{
-	{"DB_POOL", []string{"DB_POOL", "db/pool"}},
-	{"MAX_AGE", []string{"MAX_AGE", "max-age"}},
-	{"GR__E", []string{"GR__E", "größe"}},
-	{"_2FA", []string{"_2FA", "2fa"}},
-	{"FEE______", []string{"fee/север", "fee.север"}},
-	{"FEE______", []string{"fee/запад", "fee.запад"}},
+	keys     [2]string // its spellings
+	hasRule  bool      // its values must start with r
+	isSecret bool
 }
 
-const firstFee = 4 // in modelSettings
+// modelSettings has words of equal length in each alphabet.
+var modelSettings = []modelSetting{
+	{variable: "DB_POOL", keys: [2]string{"DB_POOL", "db/pool"}},
+	{variable: "MAX_AGE", keys: [2]string{"MAX_AGE", "max-age"}},
+	{variable: "_2FA", keys: [2]string{"_2FA", "2fa"}},
+	{variable: "GRÖßE", keys: [2]string{"GRÖßE", "größe"}, hasRule: true},
+	{variable: "GRÜßE", keys: [2]string{"GRÜßE", "grüße"}},
+	{variable: "FEE_СЕВЕР", keys: [2]string{"FEE_СЕВЕР", "fee/север"}, hasRule: true},
+	{variable: "FEE_ЗАПАД", keys: [2]string{"fee/запад", "fee.запад"}},
+	{variable: "FEE_ТАЙНА", keys: [2]string{"FEE_ТАЙНА", "fee/тайна"}, isSecret: true},
+	{variable: "DB_主机", keys: [2]string{"DB_主机", "db/主机"}},
+	{variable: "DB_密码", keys: [2]string{"DB_密码", "db/密码"}, isSecret: true},
+	{variable: "端口", keys: [2]string{"端口", "端口"}, hasRule: true},
+	{variable: "地址", keys: [2]string{"地址", "地址"}},
+}
+
+// hasTwins reports whether the leader refuses the second spelling.
+func (s modelSetting) hasTwins() bool { return s.keys[0] == s.variable }
 
 func modelSettingOf(key string) int {
 	for i, setting := range modelSettings {
-		if slices.Contains(setting.keys, key) {
+		if key == setting.keys[0] || key == setting.keys[1] {
 			return i
 		}
 	}
@@ -64,32 +75,43 @@ type spellingModel struct {
 	log    []string
 }
 
-// TestSpellingModel writes settings in random spellings and ways. An application must get every
-// value whose write has succeeded, and "diff -missing" must report exactly the gaps.
+// TestSpellingModel writes settings in random spellings and ways. A read of one key must return its own
+// value, also through layers. Each namespace must stay readable, and "diff" must report exactly the
+// settings that differ.
 func TestSpellingModel(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	m := &spellingModel{t: t, r: seededRand(t), n: n, s: newShell(t, adminKey, n), values: map[string]map[int]string{}}
-	prefix := fmt.Sprint("spelled-", m.r.Uint32())
+	m.s.env = append(m.s.env, "EDITOR=true")
+	prefix, recipient := fmt.Sprint("spelled-", m.r.Uint32()), m.s.newAgeKey("age.key")
 	sides := []string{prefix + "-a", prefix + "-b"}
-	for i, ns := range sides { // the sides start with different spellings, and a fee each
-		m.values[ns] = map[int]string{}
-		n.put(t, ns, "NAME", "shop")
-		for _, setting := range []int{0, 1, 2, firstFee + i} {
-			n.put(t, ns, modelSettings[setting].keys[i], "first")
-			m.values[ns][setting] = "first"
+	n.put(t, prefix+".rules", rulesKey, prefix+"-*")
+	for _, setting := range modelSettings {
+		if setting.hasRule {
+			n.put(t, prefix+".rules", setting.keys[m.r.IntN(2)], "r.*")
 		}
 	}
-	m.checkGaps(sides[0], sides[1])
-	for step := range slowRounds(200, 2000) {
-		side := m.r.IntN(2)
-		ns, other := sides[side], sides[1-side]
-		m.write(ns, other, m.r.IntN(len(modelSettings)), fmt.Sprint("v", step))
-		m.checkGaps(ns, other)
-		if m.values[ns][firstFee] != "" && m.values[ns][firstFee+1] != "" { // run refuses keys that share a variable
-			m.delete(ns, firstFee+m.r.IntN(2))
+	for _, ns := range sides {
+		m.values[ns] = map[int]string{}
+		n.put(t, ns, "NAME", "shop")
+		n.put(t, ns, recipientsKey, recipient)
+	}
+	for step := range slowRounds(150, 2000) {
+		side, setting := m.r.IntN(2), m.r.IntN(len(modelSettings))
+		ns, other, value := sides[side], sides[1-side], fmt.Sprint("v", step)
+		key := modelSettings[setting].keys[m.r.IntN(2)]
+		if modelSettings[setting].hasRule {
+			if resp := n.request(t, "PUT", keyPath(ns, key)+"?raw", value); resp.status != http.StatusUnprocessableEntity {
+				m.failf("%s=%s: got %v, want a violation of its rule", key, value, resp)
+			}
+			value = "r" + value
 		}
-		m.checkRun(ns)
+		if modelSettings[setting].isSecret {
+			m.writeSecret(ns, other, setting, key, value)
+		} else {
+			m.write(ns, other, setting, key, value)
+		}
+		m.check(ns, other)
 	}
 }
 
@@ -136,51 +158,63 @@ func (m *spellingModel) delete(ns string, setting int) {
 	}
 }
 
-// write changes a setting of ns in one of the ways that users have.
-func (m *spellingModel) write(ns, other string, setting int, value string) {
-	keys := modelSettings[setting].keys
-	key, stored := keys[m.r.IntN(len(keys))], m.storedKey(ns, setting)
-	isSecond := stored != "" && stored != key
-	way := m.r.IntN(9)
-	if isSecond && setting >= firstFee { // the API would add it, because neither is the variable name
-		way = m.r.IntN(5)
+// copy copies one setting, which the source may lack.
+func (m *spellingModel) copy(ns, other string, setting int, key string) {
+	if source := m.values[other][setting]; source != "" {
+		m.run("", "", "copy", other, ns, key, "-y")
+		m.values[ns][setting] = source
+	} else if m.run(key, "", "copy", other, ns, key, "-y") {
+		m.failf("copied a key that the source lacks")
 	}
-	values := m.values[ns]
-	copyRefusal := "" // a copy must not add one fee next to the other
-	for _, fees := range [][2]int{{firstFee, firstFee + 1}, {firstFee + 1, firstFee}} {
-		if values[fees[0]] != "" && m.values[other][fees[1]] != "" {
-			copyRefusal = modelSettings[firstFee].variable
+}
+
+// writeSecret is write for a secret.
+func (m *spellingModel) writeSecret(ns, other string, setting int, key, value string) {
+	switch stored := m.storedKey(ns, setting); m.r.IntN(4) {
+	case 0:
+		m.run("", value, "set", ns, "-secret", key)
+		m.values[ns][setting] = value
+	case 1:
+		if m.request(stored != "" && stored != key, "PUT", keyPath(ns, key)+"?raw&seal", value) {
+			m.values[ns][setting] = value
 		}
+	case 2:
+		m.copy(ns, other, setting, key)
+	case 3:
+		if stored != "" {
+			m.request(true, "PUT", keyPath(ns, key)+"?raw", value)
+		}
+		m.delete(ns, setting)
+	}
+}
+
+// write changes a setting of ns in one of the ways that users have.
+func (m *spellingModel) write(ns, other string, setting int, key, value string) {
+	stored, values := m.storedKey(ns, setting), m.values[ns]
+	isSecond := stored != "" && stored != key
+	way := m.r.IntN(11)
+	if isSecond && !modelSettings[setting].hasTwins() { // the API would give two keys one variable name
+		way = m.r.IntN(5)
 	}
 	switch way {
 	case 0:
-		refusal := ""
-		if setting >= firstFee && stored == "" { // the other fee may have the variable
-			refusal = modelSettings[setting].variable
-		}
-		if m.run(refusal, "", "set", ns, key+"="+value) {
-			values[setting] = value
-		}
+		m.run("", "", "set", ns, key+"="+value)
+		values[setting] = value
 	case 1:
 		m.run("", modelYAML(map[string]string{key: value}), "import", ns, "-", "-format", "yaml")
 		values[setting] = value
 	case 2:
-		if source := m.values[other][setting]; source == "" {
-			if m.run(key, "", "copy", other, ns, key, "-y") {
-				m.failf("copied a key that the source lacks")
-			}
-		} else if m.run(copyRefusal, "", "copy", other, ns, key, "-y") {
-			values[setting] = source
-		}
+		m.copy(ns, other, setting, key)
 	case 3:
-		if m.run(copyRefusal, "", "copy", other, ns, "-y") {
-			maps.Copy(values, m.values[other])
-		}
+		m.run("", "", "copy", other, ns, "-y")
+		maps.Copy(values, m.values[other])
 	case 4:
 		values[setting] = value
 		file := map[string]string{"NAME": "shop"}
 		for _, i := range slices.Sorted(maps.Keys(values)) {
-			file[modelSettings[i].keys[m.r.IntN(2)]] = values[i]
+			if !modelSettings[i].isSecret {
+				file[modelSettings[i].keys[m.r.IntN(2)]] = values[i]
+			}
 		}
 		m.s.writeText(ns+".yaml", modelYAML(file))
 		m.run("", "", "apply", ns+".yaml", "-y", "-delete")
@@ -194,7 +228,8 @@ func (m *spellingModel) write(ns, other string, setting int, value string) {
 		}
 	case 7:
 		from := m.r.IntN(len(modelSettings))
-		if values[from] == "" {
+		breaksRule := modelSettings[setting].hasRule && !strings.HasPrefix(values[from], "r")
+		if values[from] == "" || modelSettings[from].isSecret || breaksRule {
 			return
 		}
 		query := url.Values{"rename": {m.storedKey(ns, from)}, "to": {key}}
@@ -205,6 +240,11 @@ func (m *spellingModel) write(ns, other string, setting int, value string) {
 		}
 	case 8:
 		m.undoDeletion(ns, setting, key, value)
+	case 9:
+		m.delete(ns, setting)
+	case 10: // output for a shell replaces the namespace
+		path := "/api/v1/config/" + ns + "?raw"
+		m.request(false, "PUT", path, string(m.n.request(m.t, "GET", path+"&consistent", "").body))
 	}
 }
 
@@ -216,7 +256,7 @@ func (m *spellingModel) undoDeletion(ns string, setting int, key, value string) 
 	}
 	m.delete(ns, setting)
 	deletion, refusal := m.n.lastEvent(m.t, ns).Revision, ""
-	if m.r.IntN(2) == 0 && setting < firstFee {
+	if m.r.IntN(2) == 0 && modelSettings[setting].hasTwins() {
 		m.request(false, "PUT", keyPath(ns, key)+"?raw", value)
 		m.values[ns][setting], refusal = value, key
 	}
@@ -225,19 +265,46 @@ func (m *spellingModel) undoDeletion(ns string, setting int, key, value string) 
 	}
 }
 
-func (m *spellingModel) checkRun(ns string) {
-	code, stdout, stderr := m.s.run("", "run", "-once", ns, "--", "env")
+// check reads a namespace in some of the ways that users have, alone or as a layer over the other.
+func (m *spellingModel) check(ns, other string) {
+	layers, values := ns, m.values[ns]
+	if m.r.IntN(2) == 0 {
+		layers, values = other+","+ns, maps.Clone(m.values[other])
+		maps.Copy(values, m.values[ns])
+	}
+	for _, path := range []string{"config/" + ns + "?raw", "config/" + ns + "?format=env", "variables?layers=" + layers} {
+		m.request(false, "GET", "/api/v1/"+path, "")
+	}
+	switch m.r.IntN(6) {
+	case 0, 1:
+		m.checkVariables(values, "run", "-once", layers, "--", "env")
+	case 2:
+		m.checkVariables(values, "export", layers)
+	case 3:
+		m.checkGaps(ns, other)
+	case 4:
+		m.checkDifferences(ns, other)
+	case 5:
+		m.run("", "", pickOne(m.r, "get", "edit"), ns)
+	}
+
+	setting := m.r.IntN(len(modelSettings))
+	key := pickOne(m.r, modelSettings[setting].variable, modelSettings[setting].keys[0], modelSettings[setting].keys[1])
+	if code, stdout, stderr := m.s.run("", "get", layers, key); stdout != values[setting] || (code == 0) != (stdout != "") {
+		m.failf("get %s %s: got exit code %d and %q, want %q: %s", layers, key, code, stdout, values[setting], stderr)
+	}
+}
+
+// checkVariables runs a command that prints NAME=VALUE lines.
+func (m *spellingModel) checkVariables(want map[int]string, args ...string) {
+	code, stdout, stderr := m.s.run("", args...)
 	if code != 0 {
-		m.failf("run: got exit code %d: %s", code, stderr)
+		m.failf("%q: got exit code %d: %s", args, code, stderr)
 	}
-	want := map[string]string{}
-	for setting, value := range m.values[ns] {
-		want[modelSettings[setting].variable] = value
-	}
-	for _, setting := range modelSettings {
+	for i, setting := range modelSettings {
 		_, rest, _ := strings.Cut("\n"+stdout, "\n"+setting.variable+"=")
-		if got, _, _ := strings.Cut(rest, "\n"); got != want[setting.variable] {
-			m.failf("%s: the application got %s=%s, want %q", ns, setting.variable, got, want[setting.variable])
+		if got, _, _ := strings.Cut(rest, "\n"); got != want[i] {
+			m.failf("%q: got %s=%s, want %q", args, setting.variable, got, want[i])
 		}
 	}
 }
@@ -258,6 +325,23 @@ func (m *spellingModel) checkGaps(a, b string) {
 	slices.Sort(got)
 	if !slices.Equal(got, want) || code != min(len(want), 1) {
 		m.failf("diff -missing: got exit code %d, want the gaps %v:\n%s%s", code, want, stdout, stderr)
+	}
+}
+
+// checkDifferences checks that each setting with two values is listed under one key, and no other is.
+func (m *spellingModel) checkDifferences(a, b string) {
+	var got, want []int
+	for setting := range modelSettings {
+		if m.values[a][setting] != m.values[b][setting] {
+			want = append(want, setting)
+		}
+	}
+	_, stdout, stderr := m.s.run("", "diff", a, b)
+	for _, key := range uniqueStrings(found(stdout, `(?m)^[-+] ([^=]+)=`)) {
+		got = append(got, modelSettingOf(key))
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		m.failf("diff: want the settings %v:\n%s%s", want, stdout, stderr)
 	}
 }
 

@@ -40,7 +40,10 @@ func BenchmarkScaling(b *testing.B) {
 		{"share-list/ruled-namespaces", 100, prepareRuled("share")},
 		{"unshare/ruled-namespaces", 100, prepareRuled("unshare", "*", "ana", "-y")},
 		{"secrets/ruled-namespaces", 100, prepareRuled("secrets")},
-		{"set/keys", 10_000, prepareSet},
+		{"set/keys", 10_000, prepareSet(asciiKey)},
+		{"set/chinese-keys", 10_000, prepareSet(chineseKey)},
+		{"add/keys", 300, prepareAdd(asciiKey)},
+		{"add/chinese-keys", 300, prepareAdd(chineseKey)},
 		{"diff/keys", 1000, prepareDiff("a", "b")},
 		{"diff-who/keys", 1000, prepareDiff("a", "b", "-who")},
 		{"diff/deleted-keys", 1000, prepareDiff("a", "emptied")},
@@ -99,11 +102,21 @@ func (s *shell) timeCommand(phrase string, args ...string) time.Duration {
 // fillKeys sets count keys to value, which also adds count events.
 func (n *node) fillKeys(tb testing.TB, ns string, count int, value string) {
 	tb.Helper()
+	n.fillNamedKeys(tb, ns, count, value, asciiKey)
+}
+
+func asciiKey(i int) string { return fmt.Sprintf("KEY_%06d", i) }
+
+// chineseKey returns words of one length, which start with thousands of characters.
+func chineseKey(i int) string { return fmt.Sprintf("名/%c%c", '一'+i%3000, '一'+i/3000) }
+
+func (n *node) fillNamedKeys(tb testing.TB, ns string, count int, value string, key func(int) string) {
+	tb.Helper()
 	batch := min(5000, 1<<20/(len(value)+20))
 	for first := 0; first < count; first += batch {
 		var fields []string
 		for i := first; i < min(first+batch, count); i++ {
-			fields = append(fields, fmt.Sprintf(`"KEY_%06d":%q`, i, value))
+			fields = append(fields, fmt.Sprintf("%q:%q", key(i), value))
 		}
 		n.patch(tb, ns, "{"+strings.Join(fields, ",")+"}")
 	}
@@ -237,11 +250,27 @@ func prepareRuled(args ...string) func(*testing.B, int) func() time.Duration {
 	}
 }
 
-func prepareSet(b *testing.B, size int) func() time.Duration {
-	n, s, _ := newScalingShell(b)
-	n.fillKeys(b, "web", size, "v")
-	return func() time.Duration {
-		return s.timeCommand("1 changed", "set", "web", fmt.Sprint("KEY_000001=", time.Now().UnixMilli()))
+func prepareSet(key func(int) string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, s, _ := newScalingShell(b)
+		n.fillNamedKeys(b, "web", size, "v", key)
+		return func() time.Duration {
+			return s.timeCommand("1 changed", "set", "web", fmt.Sprint(key(size-1), "=", time.Now().UnixMilli()))
+		}
+	}
+}
+
+// prepareAdd adds as many keys as a namespace has, in one request.
+func prepareAdd(key func(int) string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, round := startCluster(b, 1).nodes[0], 0
+		return func() time.Duration {
+			round++
+			n.fillNamedKeys(b, fmt.Sprint("web", round), size, "v", key)
+			start := time.Now()
+			n.fillNamedKeys(b, fmt.Sprint("web", round), size, "v", func(i int) string { return key(size + i) })
+			return time.Since(start)
+		}
 	}
 }
 
@@ -386,6 +415,38 @@ func TestScalingAllocations(t *testing.T) {
 		if tenfold[name] > usual[name]+200 {
 			t.Errorf("%s: %v allocations among 500 records, and %v among 50", name, tenfold[name], usual[name])
 		}
+	}
+}
+
+// TestWordsOfOneLength checks that the leader's work on a new key does not grow with the number of keys that
+// are as long, in a script with thousands of letters.
+func TestWordsOfOneLength(t *testing.T) {
+	measure := func(stored, added int) (allocs float64) {
+		ts := newTestStore(t, t.TempDir())
+		patch := func(first, count int) *command {
+			cmd := &command{Op: opPatch, NS: "web"}
+			for i := range count {
+				cmd.Changes = append(cmd.Changes, change{chineseKey(first + i), new("v"), "string"})
+			}
+			return cmd
+		}
+		ts.apply(patch(0, stored))
+		cmd := patch(stored, added)
+		ts.st.view(func(v *view) error {
+			allocs = testing.AllocsPerRun(1, func() {
+				v.addedTwins(cmd)
+				v.plaintextForSecrets(cmd.NS, cmd.Changes, nil)
+				v.clashNotes(cmd, valueOrigin{})
+			})
+			return nil
+		})
+		return allocs
+	}
+	if usual, tenfold := measure(100, 1), measure(1000, 1); tenfold > usual+100 {
+		t.Errorf("one key: %v allocations among 1,000, and %v among 100", tenfold, usual)
+	}
+	if usual, tenfold := measure(100, 100), measure(1000, 1000); tenfold > 15*usual {
+		t.Errorf("%v allocations to double 1,000 keys, and %v to double 100", tenfold, usual)
 	}
 }
 

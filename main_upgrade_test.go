@@ -78,6 +78,33 @@ func TestTemporaryChangesDuringUpgrade(t *testing.T) {
 	c.verifyAuditLogs()
 }
 
+// TestOtherAlphabetsDuringUpgrade changes keys whose variable names differ between the latest release and
+// this version, with the CLI of each against the server of the other.
+func TestOtherAlphabetsDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	old := releaseBinary(t, latestRelease)
+	for _, isOldServer := range []bool{true, false} {
+		c := newCluster(t, 1)
+		n := c.nodes[0]
+		if isOldServer {
+			n.exe = old
+		}
+		c.start()
+		n.patch(t, "web", `{"fee/север":"1","größe":"1","2号":"1","主机":"1"}`)
+		s := newShell(t, adminKey, n)
+		for _, args := range [][]string{{"set", "web", "fee/север=2", "größe=2", "2号=2"}, {"set", "web", "fee.север=3"}, {"rm", "web", "主机"}} {
+			cmd := s.command(args...)
+			if !isOldServer {
+				cmd.Path = old
+			}
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Errorf("old server: %t: %q: %v: %s", isOldServer, args, err, out)
+			}
+		}
+		s.wantExit(0, "", "get web -map", `{"2号":"2","fee/север":"3","größe":"2"}`)
+	}
+}
+
 // TestUpgradeKeepsRollout replaces the nodes of a release one by one while a rollout is open, and
 // then goes back during another. Old and new supervisors share the group. The cluster has no salts
 // at first, and must have them from the upgrade on.
@@ -209,7 +236,7 @@ func TestChangelogFindsData(t *testing.T) {
 		confman set web AGE_RECIPIENTS="$(confman -keygen age)" DB_POOL=1 DEBUG=True CACHE=true 'URL=${HOST}'
 		printf 'x${HOST}' | confman set web -secret TOKEN
 		confman key add ci`)
-	n.patch(t, "web", `{"db/pool":2,"LARGE":"`+strings.Repeat("é", 2049)+`"}`)
+	n.patch(t, "web", `{"db/pool":2,"größe":1,"LARGE":"`+strings.Repeat("é", 2049)+`"}`)
 	for i := range 120 { // more than a page of the log
 		n.put(t, "busy", "k", fmt.Sprint(i))
 	}
@@ -226,6 +253,7 @@ func TestChangelogFindsData(t *testing.T) {
 		"key -json":        "ci",
 		"ascii_upcase":     "web DB_POOL",
 		"utf8bytelength":   "web LARGE",
+		"explode":          "web größe",
 	} {
 		if got := bash(changelog.snippet(command)); got != want {
 			t.Errorf("%s: got %q, want %q", command, got, want)
