@@ -275,8 +275,8 @@ func (p *plan) resolveOmitted(keys *keyIndex) {
 		p.notef(`sharing rules that are not listed are kept: %s; "confman unshare -always" removes one`, joinKeys(rules))
 	}
 	if spared != nil {
-		p.notef(`a .env file does not delete keys outside ASCII, so these are kept: %s; list them, or run "confman rm %s %s"`,
-			joinKeys(spared), p.ns, shellArgs(spared[0]))
+		p.notef(`a .env file does not delete keys outside ASCII, so these are kept: %s; add them to the file, or run "confman rm %s %s"`,
+			joinKeys(spared), p.ns, keyArgs(spared))
 	}
 	for _, key := range slices.Concat(secrets, shadowed, rules, spared) {
 		p.desired[key], p.unmanaged = p.existing[key], append(p.unmanaged, key)

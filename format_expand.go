@@ -41,7 +41,7 @@ type valueRef struct {
 }
 
 // valueRefStart matches a reference up to its text, or whole if it has none.
-var valueRefStart = regexp.MustCompile(`^\$\{([\pL_][\pL\pM\pN_]*)(\}|:?[-?])`)
+var valueRefStart = regexp.MustCompile(`^\$\{((?:[A-Za-z_]|` + visibleNonASCII + `)(?:\w|` + visibleNonASCII + `)*)(\}|:?[-?])`)
 
 // replaceRefs replaces each reference in text with the value that resolve returns, or with its
 // default if that is not found. It never scans a value that it has inserted. isEscape receives the text

@@ -51,7 +51,7 @@ func TestReferenceSyntax(t *testing.T) {
 	}
 	for _, text := range []string{
 		"$A", "$$", "$$A", "$", "$(date)", "`date`", "${a.b}", "${A:b}", "${A:+b}", "${A+b}", "${A:=b}", "${#A}", "${1}", "${}",
-		"${ A}", "${…}", "${A", "${A:-x", "${A:-{x}", "{A}", "}${",
+		"${ A}", "${é\u3000}", "${A", "${A:-x", "${A:-{x}", "{A}", "}${",
 	} {
 		if got, err := expandText(text); got != text || err != nil {
 			t.Errorf("%q: got %q, %v; want it unchanged", text, got, err)

@@ -62,6 +62,9 @@ func envRune(r rune) rune {
 	return r
 }
 
+// visibleNonASCII matches the characters outside ASCII that a variable name can have.
+const visibleNonASCII = `[^[:ascii:]\pZ\p{Cc}\p{Cf}]`
+
 // asciiRune is envRune with an underscore for every character outside ASCII.
 func asciiRune(r rune) rune {
 	if r > unicode.MaxASCII {

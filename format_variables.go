@@ -102,7 +102,7 @@ func omittedNotes(names []string, advice string) []string {
 	if names == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("left out %s, because names must be ASCII there; %s", truncate(joinKeys(names), 1000), advice)}
+	return []string{fmt.Sprintf("left out %s, because this output can have only ASCII names; %s", truncate(joinKeys(names), 1000), advice)}
 }
 
 // mayBeOmitted reports whether a .env file can lack a key, although it was written from the whole

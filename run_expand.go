@@ -192,7 +192,7 @@ func (ls layers) involvedInReferences() layers {
 	return ls
 }
 
-var referenceName = regexp.MustCompile(`\$\{([\pL\pM\pN_]+)`)
+var referenceName = regexp.MustCompile(`\$\{((?:\w|` + visibleNonASCII + `)+)`)
 
 // secretStrings returns the merged values that are secret, and of a kind that references can change.
 func (m *merger) secretStrings() (secrets []string) {

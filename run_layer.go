@@ -348,7 +348,7 @@ func (limits *layerLimits) register(f *flag.FlagSet) {
 	f.Func("allow", "take only these names, and no secrets, from a layer: `NS=A,B_*`"+repeatableFlag, limits.add)
 }
 
-var allowedName = regexp.MustCompile(`^(?:[\w./-]|[^[:ascii:]\pZ\pC])+$`)
+var allowedName = regexp.MustCompile(`^(?:[\w./-]|` + visibleNonASCII + `)+$`)
 
 // add parses one use of the flag.
 func (limits *layerLimits) add(text string) error {

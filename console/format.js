@@ -58,6 +58,8 @@ setInterval(() => {
   for (const element of document.querySelectorAll('time')) element.textContent = timeFormats.get(element)()
 }, 10e3)
 
+const joining = String.raw`[[\p{L}\p{M}]--[\p{scx=Latin}\p{sc=Cyrillic}\p{sc=Greek}\p{Default_Ignorable_Code_Point}]]`
+
 // The invisible characters that need no label: a CRLF line ending, the parts of emoji, and the joiners of
 // scripts such as Persian.
 const harmless = [
@@ -65,7 +67,7 @@ const harmless = [
   String.raw`(?<=[\p{Extended_Pictographic}\p{Emoji_Modifier}]\ufe0f?)[\u200d\ufe0f]`,
   String.raw`(?<=[\d#*])\ufe0f\u20e3`, // a keycap
   String.raw`(?<=\u{1f3f4}[\u{e0061}-\u{e007a}]{0,5})[\u{e0061}-\u{e007a}\u{e007f}]`, // the flag of a region
-  String.raw`(?<=[[\p{L}\p{M}]--[\p{scx=Latin}\p{sc=Cyrillic}\p{sc=Greek}\p{Default_Ignorable_Code_Point}]])[\u200c\u200d]`,
+  String.raw`(?<=${joining})[\u200c\u200d]|[\u200c\u200d](?=${joining})`,
 ].join('|')
 const invisible = String.raw`(?!${harmless})[[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}]--[ \t\n]]`
 
