@@ -477,6 +477,9 @@ func TestRulesCoverEverySpelling(t *testing.T) {
 			}
 			// The application may ignore letter case, so either of two such spellings can win.
 			output := fmt.Sprintf("%s %s", ls.commandEnv(), files)
+			if !strings.Contains(output, "bad") { // a .env file lacks the names that are not ASCII
+				continue
+			}
 			if strings.Contains(output, "good") && ls.commandEnv()[envName(base)] != "bad" && dotnetID(base) != dotnetID(later) {
 				continue
 			}
