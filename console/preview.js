@@ -92,7 +92,7 @@ async function showConflict(ns, keys, reviewAgain) {
 
 const exposesSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(to.value)
 
-/** Does a dry run, and returns what reviewRows needs. @param {BatchPlan} plan */
+/** Does a dry run, and returns what reviewRows needs. @param {Partial<BatchPlan>} plan */
 async function previewBatch(ns, plan) {
   const {request: planned, mapRow = row => row, onStale, temporaryKeys = []} = plan
   const request = {path: configPath(ns), ...planned, query: {...planned.query}}, {query} = request
@@ -157,7 +157,7 @@ async function previewRespelled(ns, {request: {query}, rows, temporaryKeys}, pai
     const {value, type} = to ?? await getEntry(ns, key) // a row that repeats a temporary value has none
     return [keyOf(key), {value, type, restate: !!query.key}]
   }))
-  const preview = await previewBatch(ns, {ns, request: batchRequest(ns, changes)})
+  const preview = await previewBatch(ns, {request: batchRequest(ns, changes)})
   const changed = new Set(preview.rows.map(({key}) => key))
   return {...preview, temporaryKeys: temporaryKeys.map(keyOf).filter(key => changed.has(key))}
 }
