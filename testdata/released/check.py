@@ -111,8 +111,11 @@ def compare_node(url: str, expected: JSON, label: str) -> Iterator[str]:
 
     # ?raw leaves out the key that is not ASCII. The releases gave it a name with underscores.
     lossy = re.compile(r"^GR__E_*=.*\n", re.MULTILINE)
-    expected["summary"] = lossy.sub("", expected["summary"])
-    expected["web"] = {**expected["web"], "text": lossy.sub("", expected["web"]["text"])}
+    for name, part in expected.items():
+        if name == "summary":
+            expected[name] = lossy.sub("", part)
+        elif isinstance(part, dict) and isinstance(part.get("text"), str):
+            expected[name] = {**part, "text": lossy.sub("", part["text"])}
 
     # The server may delete an SSO login once it has expired.
     logins = [key for key in expected["keys"] if key.get("through")]
