@@ -320,7 +320,8 @@ func TestPlainLineLimit(t *testing.T) {
 	}
 }
 
-// TestGetOnTerminal checks that -where and -o behave the same on a terminal.
+// TestGetOnTerminal checks that -where and -o behave the same on a terminal, and that only a
+// terminal gets the names outside ASCII.
 func TestGetOnTerminal(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
@@ -340,6 +341,15 @@ func TestGetOnTerminal(t *testing.T) {
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("-o: got %v, %v; want mode 0600", info, err)
+	}
+
+	s.mustRun("set", "where-fees", "A=1", "fee/север=2")
+	want = "A=1\r\nFEE_СЕВЕР=2\r\n"
+	if code, out := s.runInTerminal(nil, "get", "where-fees"); code != 0 || out != want {
+		t.Errorf("terminal: got exit code %d, %q; want %q", code, out, want)
+	}
+	if got, want := s.wantExit(0, "", "get where-fees", "FEE_СЕВЕР"), "A=1\n"; got != want {
+		t.Errorf("pipe: got %q, want %q", got, want)
 	}
 }
 
