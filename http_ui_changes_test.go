@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -833,14 +832,7 @@ func TestConsoleSideEffects(t *testing.T) {
 	// wantTemporary checks which keys of production are due to revert.
 	wantTemporary := func(d *desk, want ...string) {
 		d.t.Helper()
-		var got []string
-		for _, item := range d.n.listAll(d.t, "/api/v1/reverts", url.Values{}) {
-			var r pendingRevert
-			if json.Unmarshal(item, &r); r.Namespace == d.prod {
-				got = append(got, r.Keys...)
-			}
-		}
-		if !slices.Equal(got, want) {
+		if got := d.n.temporaryKeys(d.t, d.prod); !slices.Equal(got, want) {
 			d.t.Fatalf("got reverts for %q, want %q", got, want)
 		}
 	}
