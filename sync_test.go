@@ -1538,11 +1538,13 @@ func TestSyncSlashInField(t *testing.T) {
 // warning names no field of a secret.
 func TestSyncOtherAlphabets(t *testing.T) {
 	t.Parallel()
-	syncTest(t, "secret/web shop", func(w *syncWorld) {
-		w.set("fee/север=1", "fee/запад=2", "NAME=shop")
-		w.wantData(kubeData{"NAME": "shop"})
-		w.wantLogged("FEE_ЗАПАД, FEE_СЕВЕР", 1)
-	})
+	for _, kind := range []string{"secret", "configmap"} {
+		syncTest(t, kind+"/web shop", func(w *syncWorld) {
+			w.set("fee/север=1", "fee/запад=2", "NAME=shop")
+			w.wantData(kubeData{"NAME": "shop"})
+			w.wantLogged("FEE_ЗАПАД, FEE_СЕВЕР", 1)
+		})
+	}
 	syncTest(t, "secret/web -env dotnet shop", func(w *syncWorld) {
 		w.revision++
 		w.receive(0, jsonSecretLayer(&apiClient{delivery: w.delivery}, int(w.revision), "Tokens", `{"тайна":1,"a":2}`))
