@@ -79,10 +79,11 @@ func TestTemporaryChangesDuringUpgrade(t *testing.T) {
 }
 
 // TestOtherAlphabetsDuringUpgrade changes keys whose variable names differ between the latest release and
-// this version, with the CLI of each against the server of the other.
+// this version, with the CLI of each against the server of the other. It then follows the changelog's
+// steps for such keys.
 func TestOtherAlphabetsDuringUpgrade(t *testing.T) {
 	t.Parallel()
-	old := releaseBinary(t, latestRelease)
+	old, changelog := releaseBinary(t, latestRelease), openGuide(t, "CHANGELOG.md")
 	for _, isOldServer := range []bool{true, false} {
 		c := newCluster(t, 1)
 		n := c.nodes[0]
@@ -102,6 +103,16 @@ func TestOtherAlphabetsDuringUpgrade(t *testing.T) {
 			}
 		}
 		s.wantExit(0, "", "get web -map", `{"2号":"2","fee/север":"3","größe":"2"}`)
+
+		n.patch(t, "shop", `{"LABEL":"${GR__E}"}`)
+		n.patch(t, "layer", `{"GR__E":"3"}`)
+		s.wantExit(0, "", strings.TrimPrefix(changelog.snippet("search GR__E"), "confman "), "LABEL", "layer")
+
+		method, query, _ := strings.Cut(changelog.snippet("rename=größe"), " ")
+		if a := n.request(t, method, "/api/v1/config/web"+query, ""); a.status != http.StatusOK {
+			t.Errorf("old server: %t: rename: %v", isOldServer, a)
+		}
+		s.wantExit(0, "", "get web -map", `{"2号":"2","GR__E":"2","fee/север":"3"}`)
 	}
 }
 
