@@ -127,7 +127,7 @@ func (r recipientSet) publicKeys() (keys []string) {
 }
 
 // warnGains names the recipients who cannot decrypt the previous secrets, by key. Unlike
-// warnNewRecipients, it does not say who added them: only an unrestricted admin can have.
+// warnNewRecipients, it does not say who added them: only an unrestricted admin or a manager can have.
 func (r recipientSet) warnGains(previous map[string]entry) {
 	gains := grouping{}
 	for name, e := range previous {
@@ -422,7 +422,7 @@ func (c *cli) warnAboutRecipients(ctx context.Context, w writeRequest) {
 	switch {
 	case isOutsider && hasOnlyAlways:
 		warnf(`the secrets of %s are encrypted only to the recipients of '*', so you cannot decrypt them, and its applications `+
-			`probably cannot; an admin adds recipients with "confman share -always"`, w.ns)
+			`probably cannot; an admin or a manager adds recipients with "confman share -always"`, w.ns)
 	case isOutsider && l.Managed:
 		var names []string
 		for _, r := range l.Recipients {

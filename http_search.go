@@ -61,7 +61,7 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) (found b
 		e := r.entry()
 		comment, size := v.lastComment(r)
 
-		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
+		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+withoutKeyMark(comment))
 		if query.matches(text, prefix, e.Key) {
 			item := marshalInTx(searchMatch{*e, comment})
 			found = true
