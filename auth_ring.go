@@ -43,13 +43,15 @@ func newRingKeys(keys []apiKey, prev []*ringKey) (all []*ringKey) {
 	return all
 }
 
-// newKeyRing builds a ring of those keys whose digest is not revoked.
+// newKeyRing builds a ring of those keys whose digest is not revoked. Those of the file come first.
 func newKeyRing(keys []*ringKey, revoked map[string]bool) *keyRing {
 	ring := &keyRing{
 		keys:     make([]*ringKey, 0, len(keys)),
 		byDigest: make(map[[sha256.Size]byte]*ringKey, len(keys)),
 		byIssuer: map[string][]*ringKey{},
 		revoked:  revoked,
+
+		filePrincipals: map[string]int{},
 	}
 	ring.ctx, ring.cancel = context.WithCancel(context.Background())
 	for _, k := range keys {
@@ -60,6 +62,9 @@ func newKeyRing(keys []*ringKey, revoked map[string]bool) *keyRing {
 			continue
 		}
 		ring.keys = append(ring.keys, k)
+		if k.fromConfig || ring.filePrincipals[k.Principal] > 0 {
+			ring.filePrincipals[k.Principal]++
+		}
 		if k.Digest != "" {
 			ring.byDigest[k.caller.digest] = k
 		}

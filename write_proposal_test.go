@@ -217,7 +217,7 @@ func TestProposalsOfLogins(t *testing.T) {
 	}
 	n.wantApproval(t, session, n.propose(t, adminKey, "web", `{"D":"2"}`), http.StatusOK)
 
-	newShell(t, adminKey, n).wantExit(0, "", "key rm ana@acme.com", byEmail+", "+bySubject+";")
+	newShell(t, adminKey, n).wantExit(0, "", "key rm ana@acme.com", byEmail+", "+bySubject+", "+byKey+";")
 	n.wantApproval(t, adminKey, byEmail, http.StatusOK)
 }
 
