@@ -171,7 +171,7 @@ func TestManagerKeys(t *testing.T) {
 
 	s.putKey(200, adminKey, "laptop", "'role':'admin','namespaces':['shop-*'],'principal':'pay-ana'")
 	s.putKey(200, adminKey, "pay-posing", "'role':'admin','namespaces':['shop-*'],'principal':'bo'")
-	const listed = "Demo Operator! Demo Service! dev-lead! laptop! lead! legacy! on-call! " +
+	const listed = "Operators! Service! dev-lead! laptop! lead! legacy! on-call! " +
 		"pay-agent pay-api pay-deputy! pay-dev1 pay-file! pay-posing! pay-reader pay-wide!"
 	if got := s.listKeys(s.lead); got != listed {
 		t.Errorf("the manager lists %s, want %s", got, listed)
