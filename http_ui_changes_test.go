@@ -18,9 +18,9 @@ import (
 	"filippo.io/age"
 )
 
-// A team is a node and a browser that subtests share. The user of the browser is the admin, and ana
+// coworkers has a node and a browser that subtests share. The user of the browser is the admin, and ana
 // is a second user who writes through the API.
-type team struct {
+type coworkers struct {
 	cluster  *cluster
 	browser  *browser
 	anaKey   string
@@ -28,8 +28,8 @@ type team struct {
 	services int
 }
 
-func newTeam(t *testing.T) *team {
-	tm := &team{cluster: startCluster(t, 1), browser: openBrowser(t), identity: newIdentity(t)}
+func newCoworkers(t *testing.T) *coworkers {
+	tm := &coworkers{cluster: startCluster(t, 1), browser: openBrowser(t), identity: newIdentity(t)}
 	tm.anaKey = tm.cluster.putAPIKey("ana", `{"role":"admin"}`)
 	return tm
 }
@@ -38,14 +38,14 @@ func newTeam(t *testing.T) *team {
 type desk struct {
 	*tab
 	t                           *testing.T
-	team                        *team
+	team                        *coworkers
 	n                           *node
 	service, dev, staging, prod string
 	checked                     uint64 // the last revision of prod that newRevisions has passed
 }
 
 // run runs a subtest in which production has HOST=db, POOL=20 and ZONE=eu.
-func (tm *team) run(t *testing.T, name string, test func(d *desk)) {
+func (tm *coworkers) run(t *testing.T, name string, test func(d *desk)) {
 	t.Run(name, func(t *testing.T) {
 		tm.browser.lend(t)
 		tm.services++
@@ -303,7 +303,7 @@ func (d *desk) wantFormat(want string) {
 // if the user has made and not cancelled them.
 func TestConsoleChangeSet(t *testing.T) {
 	t.Parallel()
-	tm := newTeam(t)
+	tm := newCoworkers(t)
 
 	tm.run(t, "cancelled promotion", func(d *desk) {
 		d.anaWrites(d.dev, `{"POOL":"5","DEBUG":"on"}`)
@@ -442,7 +442,7 @@ func TestConsoleChangeSet(t *testing.T) {
 // conflict.
 func TestConsoleConfirmation(t *testing.T) {
 	t.Parallel()
-	tm := newTeam(t)
+	tm := newCoworkers(t)
 
 	tm.run(t, "double click", func(d *desk) {
 		keys, patch := numberedKeys(10, "1")
@@ -707,7 +707,7 @@ func TestConsoleConfirmation(t *testing.T) {
 // the user, and never from the text.
 func TestConsoleImportFormat(t *testing.T) {
 	t.Parallel()
-	tm := newTeam(t)
+	tm := newCoworkers(t)
 
 	tm.run(t, "JSON file", func(d *desk) {
 		d.allowErrors("400")
@@ -772,7 +772,7 @@ func TestConsoleImportFormat(t *testing.T) {
 // unencrypted values are labelled.
 func TestConsoleSideEffects(t *testing.T) {
 	t.Parallel()
-	tm := newTeam(t)
+	tm := newCoworkers(t)
 
 	tm.run(t, "cancelled revert", func(d *desk) {
 		d.anaWrites(d.prod+"?revert=1h", `{"POOL":"50"}`)
@@ -971,7 +971,7 @@ func TestConsoleSideEffects(t *testing.T) {
 // previous one has typed.
 func TestConsoleDraftOwner(t *testing.T) {
 	t.Parallel()
-	tm := newTeam(t)
+	tm := newCoworkers(t)
 
 	// typeAs signs in as a new user, who leaves an import, an edit and a secret unsaved.
 	typeAs := func(d *desk, name string) {

@@ -28,7 +28,7 @@ func TestConsoleModel(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("CONFMAN_SEED"), 10, 64); err == nil {
 		first, seeds = seed, 1
 	}
-	tm, seen := newTeam(t), map[string]int{}
+	tm, seen := newCoworkers(t), map[string]int{}
 	for seed := first; seed < first+seeds; seed++ {
 		tm.run(t, fmt.Sprint(seed), func(d *desk) {
 			m := newConsoleModel(d, seed, seen)
