@@ -15,8 +15,9 @@ import {button, badge, callout, emptyState, filterField, pageHeader, revisionLin
 import {parseTime} from './time.js'
 import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
 import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
-  rollbackComment, isOverrideComment, isRollbackComment, isTemporaryComment, withoutTemporaryMark} from './services.js'
-import {ago, count, linkify, number} from './format.js'
+  rollbackComment, isOverrideComment, isRollbackComment, isTemporaryComment, withoutTemporaryMark, apiKeyOfComment,
+  withoutAPIKeyMark} from './services.js'
+import {ago, count, linkify, mono, number} from './format.js'
 import {h, fill, patch, query, renderList} from './dom.js'
 
 const pageSize = 60 // revisions
@@ -164,11 +165,11 @@ const loadEvents = (ns, revision) => getAll('/audit/' + ns, {since: revision - 1
 const reencrypts = event => isConfigEvent(event) && isReencryption(event.oldValue, event.newValue)
 // share and unshare also edit a name, and always have a comment.
 const onlyShares = event => reencrypts(event) || changesRecipients(event) ||
-  isConfigEvent(event) && event.namespace === namesNamespace && !!event.comment
+  isConfigEvent(event) && event.namespace === namesNamespace && !!withoutAPIKeyMark(event.comment)
 
 /**
- * Groups changes into rows. Consecutive ones with one actor and comment share a row if they only
- * re-encrypt secrets and change recipients. cache holds the events of large changes by revision.
+ * Groups changes into rows. Consecutive ones with one actor, API key and comment share a row if they
+ * only re-encrypt secrets and change recipients. cache holds the events of large changes by revision.
  */
 async function foldReencryptions(changes, cache) {
   // A large change may hide an edit among the events that are not loaded.
@@ -184,7 +185,8 @@ async function foldReencryptions(changes, cache) {
     runs.at(-1).changes.push(change)
     runs.at(-1).events.push(...events[i])
   }
-  const isOneCommand = ({changes, events}) => changes.length > 1 && (changes[0].comment || events.some(reencrypts))
+  const isOneCommand = ({changes, events}) =>
+    changes.length > 1 && (withoutAPIKeyMark(changes[0].comment) || events.some(reencrypts))
   return runs.flatMap(run => isOneCommand(run) ? run
     : run.changes.map(change => ({changes: [change], events: change.events})))
 }
@@ -351,9 +353,16 @@ function eventRow(event, nameOf) {
     eventDiff(event, nameOf))
 }
 
+/** Renders who made a change, and with which API key if that has another name. */
+function authorOf({actor, comment}) {
+  const apiKey = apiKeyOfComment(comment)
+  return [h('b', actor), apiKey && h('span.muted.api-key', 'with API key ', mono(apiKey))]
+}
+
 /** Renders a run of sharing changes as one row. open holds the first revisions of expanded rows. */
 function foldItem({changes, events}, renderChange, nameOf, open) {
-  const [{actor, comment, timestamp, revision: last}] = changes, first = changes.at(-1).revision
+  const [{comment, timestamp, revision: last}] = changes, first = changes.at(-1).revision
+  const why = withoutAPIKeyMark(comment)
   const secrets = events.filter(reencrypts)
   const namespaces = events => count(new Set(events.map(({namespace}) => namespace)).size, 'namespace')
   const lists = events.filter(changesRecipients).map(event => recipientChanges(event, nameOf))
@@ -369,7 +378,7 @@ function foldItem({changes, events}, renderChange, nameOf, open) {
   draw()
   return h('article.change.fold', h('span.revision', '@' + last),
     h('div.change-body',
-      h('p.change-summary', h('b', actor), comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
+      h('p.change-summary', authorOf(changes[0]), why && h('span', linkify(why)), h('span.muted', ago(timestamp))),
       h('p', secrets.length ? `Re-encrypted ${count(secrets.length, 'secret')} in ${namespaces(secrets)} (unverified)`
         : `Changed recipients in ${namespaces(events)}`,
         lists.length > 0 && [': ', recipientsDiff(lists)]),
@@ -401,7 +410,7 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   const addsRule = events.some(({key, oldValue}) => oldValue === null && sharingRuleOf(namespace, key)) // needs the CLI
   const isRollback = isRollbackComment(comment) // to undo it would store the bad values again
   const isOverride = isOverrideComment(comment)
-  const why = withoutTemporaryMark(comment)
+  const why = withoutTemporaryMark(withoutAPIKeyMark(comment))
     .slice(isRollback ? rollbackComment.length : 0, isOverride ? -overrideComment.length : undefined)
   const canUndo = !undoneIn && !revert && !addsRule && !isRollback && canEdit(namespace) &&
     events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
@@ -410,7 +419,7 @@ function changeItem(change, revert, showsNamespace, nameOf) {
   return h('article.change', {id: 'change-' + revision},
     link,
     h('div.change-body',
-      h('p.change-summary', h('b', actor), approverOf(change), isRollback && stateBadge('rolled-back'),
+      h('p.change-summary', authorOf(change), approverOf(change), isRollback && stateBadge('rolled-back'),
         isOverride && badge('Rollout skipped', 'warning'), isTemporaryComment(comment) && badge('Temporary'),
         showsNamespace && namespace &&
           h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),

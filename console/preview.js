@@ -7,7 +7,7 @@ import {isConfigEvent} from './store.js'
 import {quiet, configPath, batchRequest, send, previewWrite, get, getEntry, findNote, ifMissing} from './api.js'
 import {callout, openDialog, cancelButton, submitButton} from './components.js'
 import {watchUser} from './state.js'
-import {isSealed, spellMarks} from './services.js'
+import {isSealed, apiKeyOfComment, spellMarks, withoutAPIKeyMark} from './services.js'
 import {ago, count, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -197,10 +197,13 @@ export async function lastChanges(ns, keys) {
   return histories.map(response => response?.body.items.find(isConfigEvent)).filter(Boolean)
 }
 
-export const describeChange = ({actor, key, newValue, timestamp, comment}) => [
-  h('b', actor), newValue === null ? ' deleted ' : ' changed ', mono(key), timestamp && [' ', ago(timestamp)],
-  comment && ` (“${spellMarks(comment)}”)`,
-]
+export function describeChange({actor, key, newValue, timestamp, comment = ''}) {
+  const apiKey = apiKeyOfComment(comment), why = spellMarks(withoutAPIKeyMark(comment))
+  return [
+    h('b', actor), apiKey && ` (API key ${apiKey})`, newValue === null ? ' deleted ' : ' changed ', mono(key),
+    timestamp && [' ', ago(timestamp)], why && ` (“${why}”)`,
+  ]
+}
 
 /** Reports who last changed each key that an undo skips. */
 async function explainSkipped(ns, keys) {

@@ -64,6 +64,15 @@ export const overrideComment = '(-now)'
 /** Ends the comment of a temporary change, except for overrideComment. */
 const temporaryComment = /(^| )\(-revert\)(?=( \(-now\))?$)/
 
+/** Names the API key of a write, if its principal has another name. It precedes the other marks. */
+const apiKeyComment = /(?:^| )\(API key ([^()]+)\)(?=( \(-revert\))?( \(-now\))?$)/
+
+/** @param {string} comment */
+export const apiKeyOfComment = comment => apiKeyComment.exec(comment)?.[1]
+
+/** @param {string} comment */
+export const withoutAPIKeyMark = comment => comment.replace(apiKeyComment, '').trimStart()
+
 /** @param {string} comment */
 export const isTemporaryComment = comment => temporaryComment.test(comment)
 

@@ -6,7 +6,7 @@ import {get, ifMissing, streamEvents} from './api.js'
 import {button} from './components.js'
 import {parseTime} from './time.js'
 import {state, href, go} from './state.js'
-import {overrideComment} from './services.js'
+import {apiKeyOfComment, overrideComment, withoutAPIKeyMark} from './services.js'
 import {count, shortDate, clockTime} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -44,8 +44,10 @@ function describeRevision(change) {
   const size = eventCount(change)
   const what = size > 1 ? `changed ${count(size, 'setting')}`
     : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
-  const why = comment && ` (${comment.replace(overrideComment, '-now').replace('(-revert)', '-revert')})`
-  return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${actor} ${what}${why}`
+  const text = withoutAPIKeyMark(comment), apiKey = apiKeyOfComment(comment)
+  const why = text && ` (${text.replace(overrideComment, '-now').replace('(-revert)', '-revert')})`
+  const who = apiKey ? `${actor} (API key ${apiKey})` : actor
+  return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${who} ${what}${why}`
 }
 
 function asOfField(ns, initial) {
