@@ -164,7 +164,7 @@ export function field(label, control, validate) {
   const check = () => {
     const {error = '', warning = '', hint = ''} = validate(control.value.trim())
     control.setCustomValidity(error)
-    note.classList.toggle('error', !!error)
+    note.classList.toggle('error', !!(control.value && error))
     note.classList.toggle('warning', !!warning)
     fill(note, control.value && error || warning || hint)
   }

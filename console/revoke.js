@@ -3,26 +3,77 @@
 import {readersList} from './readers.js'
 import {review} from './review.js'
 import {listNames, withDistinctNames} from './programs.js'
-import {sharingRulesIn} from './secrets.js'
+import {ownersOf, sharingRulesIn} from './secrets.js'
 import {loadSecretReport} from './store.js'
 import {getAll, getEntries, getList} from './api.js'
 import {button, callout, codeBlock, openDialog, closeDialog} from './components.js'
-import {state, covers, grantsOf, proposalHref, viewHref} from './state.js'
-import {isReencryption, isSealed, namesNamespace, readLabel} from './services.js'
+import {state, canWrite, covers, grantsOf, isManager, proposalHref, viewHref} from './state.js'
+import {isReencryption, isSealed, namesNamespace, readLabel, splitPublicKeys} from './services.js'
 import {count, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
+
+/** Returns the actor that the audit log has for an API key. For the grant of one person, that is their address. */
+function holderOf({principal, through, claims}) {
+  const email = !through && claims?.email
+  return email && !email.includes('*') ? email : principal
+}
+
+const isSameName = (a, b) => a.toLowerCase() === b.toLowerCase()
+const names = keys => mono(keys.map(key => key.name).join(', '))
 
 /** Returns those of some API keys that a principal created or changed, and so may have kept. */
 async function issuedBy(principal, keys) {
   const query = {each: 1, 'omit-values': true}, events = await getAll('/audit', {...query, by: principal})
-  const changed = new Map(events.filter(({action, actor}) => action === 'key.set' && actor === principal).reverse()
-    .map(({key, revision}) => [key, revision]))
+  const changed = new Map(events.filter(({action, actor}) => action === 'key.set' && isSameName(actor, principal))
+    .reverse().map(({key, revision}) => [key, revision]))
   const issued = []
   for (const key of keys.filter(({name, through}) => changed.has(name) && !through)) {
     const later = await getAll('/audit', {...query, key: key.name, since: changed.get(key.name)})
     if (!later.some(({action}) => action === 'key.delete')) issued.push(key) // or this is a namesake
   }
   return issued
+}
+
+/** Renders the steps for the recipients that a manager added, and for what the audit log cannot attribute. */
+async function managerSteps(key) {
+  const holder = holderOf(key), isGroup = !!key.issuer && holder === key.principal
+  const [book, {items, trimmed}] = await Promise.all([
+    getEntries(namesNamespace), getList('/audit', {by: holder, namespaces: namesNamespace}),
+  ])
+  const added = new Set(items.filter(({actor}) => isSameName(actor, holder)).flatMap(({oldValue, newValue}) =>
+    splitPublicKeys(newValue).filter(publicKey => !splitPublicKeys(oldValue).includes(publicKey))))
+  const recipients = [...ownersOf(book)].filter(([publicKey]) => added.has(publicKey)).map(([, name]) => name)
+    .filter(name => !isSameName(name, holder))
+  return [
+    recipients.length > 0 && h('li', h('p', `${holder} added these recipients, and may have their private keys: `,
+      mono([...new Set(recipients)].sort().join(', ')), '. Confirm or replace each.')),
+    (isGroup || trimmed) && h('li', h('p', `The audit log cannot show all that ${holder} added. `,
+      'Review every API key and recipient of ', mono(key.namespaces.join(', ')), '.')),
+  ]
+}
+
+/**
+ * Returns the steps for what the holder of an API key has issued, which outlives their role. others are
+ * all the other API keys.
+ */
+export async function issuedSteps(key, others) {
+  const holder = holderOf(key)
+  const [issued, more] = await Promise.all([issuedBy(holder, others), key.role === 'manager' ? managerSteps(key) : []])
+  const rotatable = issued.filter(({issuer, needsAdmin}) => !issuer && !needsAdmin)
+  return [
+    issued.length > 0 && h('li',
+      h('p', `${holder} created or changed these API keys, and may still hold them: `, names(issued),
+        '. Rotate or revoke them.', adminHint(issued)),
+      rotatable.length > 0 &&
+        codeBlock(rotatable.map(key => 'confman key rotate ' + shellWord(key.name)).join('\n'), 'rotate commands')),
+    ...more,
+  ].filter(Boolean)
+}
+
+/** Names those of some API keys that the user cannot change. */
+function adminHint(keys) {
+  const foreign = keys.filter(({needsAdmin}) => needsAdmin)
+  return foreign.length > 0 && [' Ask an unrestricted admin to do that for ', names(foreign), '.']
 }
 
 /** Renders the steps for the instances of a principal, which a revocation may cut off. */
@@ -44,10 +95,13 @@ async function instanceSteps(principal) {
 /** Reports whether a record of reads may be incomplete. */
 const hasGaps = reads => !!(reads.hasFailed || reads.unreadNodes || reads.droppedBefore || reads.recordedSince)
 
-/** Returns a function that reports whether an API key may have read a namespace. reads is its record. */
+/**
+ * Returns a function that reports whether an API key may have read a namespace. reads is its record,
+ * which covers only the namespaces that the user can change.
+ */
 function mayHaveRead(key, reads) {
   const canRead = ns => !!key.through || grantsOf(key).some(grant => covers(grant, ns))
-  return ns => reads.items.some(({namespace}) => namespace === ns) || hasGaps(reads) && canRead(ns)
+  return ns => reads.items.some(({namespace}) => namespace === ns) || (hasGaps(reads) || !canWrite(ns)) && canRead(ns)
 }
 
 /**
@@ -55,7 +109,7 @@ function mayHaveRead(key, reads) {
  * for the plaintext passwords that they wrote or read.
  */
 async function secretSteps(revoked, reads) {
-  const {principal, through, issuer, claims} = revoked
+  const {through, issuer, claims} = revoked, principal = holderOf(revoked)
   const report = await loadSecretReport({}, {quiet: true})
   const {secrets = [], plaintext = []} = Object.groupBy(report.items,
     ({findings}) => findings?.some(({code}) => code === 'plaintext') ? 'plaintext' : 'secrets')
@@ -67,7 +121,7 @@ async function secretSteps(revoked, reads) {
   for (const by of through ? [principal, `${issuer}/${claims?.sub}`] : [principal]) {
     const {items, trimmed} = await getList('/audit', {by})
     isTrimmed ||= !!trimmed
-    for (const event of items.filter(({actor}) => actor.toLowerCase() === by.toLowerCase())) {
+    for (const event of items.filter(({actor}) => isSameName(actor, by))) {
       const {oldValue, newValue} = event
       if (event.redacted?.newValue) redacted.add(pathOf(event))
       if (newValue !== null && !isSealed(newValue)) typed.add(pathOf(event))
@@ -95,15 +149,15 @@ async function secretSteps(revoked, reads) {
  * is a promise of its record of reads.
  */
 async function remainingSteps(revoked, others, reads) {
-  const {name, principal} = revoked
+  const principal = holderOf(revoked)
   const [book, issued, instances, secrets] = await Promise.all([
-    getEntries(namesNamespace), issuedBy(principal, others), instanceSteps(principal),
+    getEntries(namesNamespace), issuedSteps(revoked, others), instanceSteps(principal),
     reads.then(list => secretSteps(revoked, list)),
   ])
   const rules = sharingRulesIn(book)
-  const own = others.filter(key => key.principal.toLowerCase() === principal.toLowerCase() && !key.through)
-  const names = keys => mono(keys.map(key => key.name).join(', '))
-  const isHolder = recipient => [name, principal].some(other => other.toLowerCase() === recipient.toLowerCase())
+  const own = others.filter(key => !key.through &&
+    (isSameName(key.principal, revoked.principal) || isSameName(holderOf(key), principal)))
+  const isHolder = recipient => [revoked.name, revoked.principal, principal].some(name => isSameName(name, recipient))
   const recipients = new Set([...rules.map(rule => rule.name), ...book.map(({key}) => key)].filter(isHolder))
   const unshare = recipient => {
     const patterns = rules.filter(rule => rule.name === recipient).map(({pattern}) => pattern)
@@ -114,7 +168,6 @@ async function remainingSteps(revoked, others, reads) {
   }
   const proposals = state.proposals.filter(({actor}) => actor === principal)
   const proposalLink = ({id}, i) => [i > 0 && ', ', h('a', {href: proposalHref(id)}, id)]
-  const rotatable = issued.filter(({issuer}) => !issuer)
   return [
     ...instances,
     proposals.length > 0 &&
@@ -123,43 +176,56 @@ async function remainingSteps(revoked, others, reads) {
     recipients.size > 0 &&
       h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),
     ...secrets,
-    own.length > 0 && h('li', h('p', `${principal} has other API keys: `, names(own), '. Revoke them too.')),
-    issued.length > 0 && h('li',
-      h('p', `${principal} created or changed these API keys, and may still hold them: `, names(issued),
-        '. Rotate or revoke them.'),
-      rotatable.length > 0 &&
-        codeBlock(rotatable.map(key => 'confman key rotate ' + shellWord(key.name)).join('\n'), 'rotate commands')),
+    own.length > 0 &&
+      h('li', h('p', `${principal} has other API keys: `, names(own), '. Revoke them too.', adminHint(own))),
+    ...issued,
   ].filter(Boolean)
 }
 
 /** Returns the name of an API key. One in the configuration file may have only a principal. */
 const nameOf = ({name, principal}) => name || principal
 
+const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
+
+/**
+ * Renders a promise of the steps that remain for the holder of an API key. none follows their name if
+ * there are no steps, which isDone reports.
+ */
+export function checklistOf(key, steps, none) {
+  const list = pending('checklist'), holder = holderOf(key)
+  const isDone = steps.then(steps => {
+    fill(list, steps.length ? h('ol.checklist', steps) : h('p.muted', `Nothing was found: ${holder} ${none}.`))
+    return !steps.length
+  }, ({detail}) => {
+    fill(list, callout('warning', `Could not list what remains for ${holder}: ${detail}.`))
+    return false
+  })
+  return {element: h('section', h('h3', 'What remains to be done'), list), isDone}
+}
+
+/** Shows lists after a save. They cannot be opened again, so a repeated Enter must not close them. */
+export const showRemaining = (title, ...lists) => openDialog({
+  title, isWide: true, body: h('div.stack', {tabindex: -1, 'data-autofocus': true}, lists),
+  actions: button('Close', closeDialog, {kind: 'primary'}),
+})
+
 /** Reviews the revocation of one of the listed API keys, and of any others with its name. */
-export function revoke(key, all) {
-  const {principal, issuer, through} = key, name = nameOf(key)
+export function revoke(key, all, onCommit) {
+  const {issuer, through} = key, name = nameOf(key)
   const namesakes = all.filter(other => nameOf(other) === name)
-  const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
-  const reads = pending('reads'), checklist = pending('checklist')
+  const reads = pending('reads')
   const record = getList('/readers', {apiKey: name}).then(list => {
-    fill(reads, readersList(list, 'namespace'))
+    fill(reads, readersList(list, 'namespace'),
+      isManager() && h('p.hint', 'This covers only the namespaces that you can change.'))
     return list
   }, ({detail}) => {
     fill(reads, callout('warning', `Could not list its reads: ${detail}.`))
     return {items: [], hasFailed: true}
   })
-  const isDone = remainingSteps(key, all.filter(other => !namesakes.includes(other)), record).then(steps => {
-    fill(checklist, steps.length ? h('ol.checklist', steps)
-      : h('p.muted', `Nothing was found: ${principal} has no running instance, no sharing rule under that name and ` +
-        'no other API key, and has read no current value that looks like a password.'))
-    return !steps.length
-  }, ({detail}) => {
-    fill(checklist, callout('warning', `Could not list what remains for ${principal}: ${detail}.`))
-    return false
-  })
-  const lists = [
-    h('section', h('h3', 'What remains to be done'), checklist), h('section', h('h3', 'What it has read'), reads),
-  ]
+  const checklist = checklistOf(key, remainingSteps(key, all.filter(other => !namesakes.includes(other)), record),
+    'has no running instance, no sharing rule under that name and no other API key, ' +
+      'and has read no current value that looks like a password')
+  const lists = [checklist.element, h('section', h('h3', 'What it has read'), reads)]
   review({
     title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
     notes: [
@@ -170,18 +236,12 @@ export function revoke(key, all) {
       lists,
     ],
     request: {method: 'DELETE', path: '/keys/' + encodeURIComponent(name)},
-    confirmation: 'Revoked API key ' + name,
+    confirmation: 'Revoked API key ' + name, onCommit,
     async onSaved(_body, _request, headers) {
       const note = headers?.get('Confman-Note'), list = await record
-      if (await isDone && !note && !list.items.length && !hasGaps(list)) return
-
-      // These lists cannot be opened again, so a repeated Enter must not close them.
-      const body = h('div.stack', {tabindex: -1, 'data-autofocus': true},
+      if (await checklist.isDone && !note && !list.items.length && !hasGaps(list)) return
+      showRemaining(['Revoked API key ', mono(name)],
         note && callout('warning', note[0].toUpperCase() + note.slice(1) + '.'), lists)
-      openDialog({
-        title: ['Revoked API key ', mono(name)], isWide: true, body,
-        actions: button('Close', closeDialog, {kind: 'primary'}),
-      })
     },
   })
 }

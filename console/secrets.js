@@ -1,9 +1,9 @@
 import {get, getAll, getEntries, findNote} from './api.js'
 import {callout, codeBlock} from './components.js'
-import {state, isUnrestrictedAdmin} from './state.js'
+import {state, canManage, isManager, isUnrestrictedAdmin, teamPrefixes} from './state.js'
 import {isSealed, sharingRuleOf, splitPublicKeys, namesNamespace, variableName} from './services.js'
 import {count, describeInvisible, keyName, mono, shellWord} from './format.js'
-import {h} from './dom.js'
+import {h, fill} from './dom.js'
 
 /**
  * Describes a secret without revealing it. Once the node has encrypted it, the web UI cannot read
@@ -25,7 +25,7 @@ export const secretSummary = (text, type = 'string') =>
  * Returns the name of each public key among entries of confman.names. The name in a rule takes
  * precedence, and then the first.
  */
-function ownersOf(book) {
+export function ownersOf(book) {
   const rules = book.map(({key, value}) => ({key: sharingRuleOf(namesNamespace, key)?.name, value}))
   const people = [...rules, ...book].filter(({key}) => key && !/^(always$|you$|\.\.\.)/i.test(key))
   return new Map(people.toReversed().flatMap(({key, value}) => splitPublicKeys(value).map(item => [item, key])))
@@ -70,8 +70,10 @@ export function settingName(ns, key) {
 }
 
 /** Explains why the web UI does not change sharing rules. */
-export const sharingRulesHelp = () => ['An unrestricted admin changes sharing rules with ',
-  mono('confman share -always'), ' and ', mono('confman unshare -always'), ', which also re-encrypt the secrets.']
+export const sharingRulesHelp = () => [
+  'An unrestricted admin, or a manager of their namespaces, changes sharing rules with ',
+  mono('confman share -always'), ' and ', mono('confman unshare -always'), ', which also re-encrypt the secrets.',
+]
 
 /** Explains how to remove the last sharing rules of some namespaces, given their keys. */
 export const lastRuleHelp = keys => callout('danger',
@@ -118,15 +120,32 @@ export function notesOf(result) {
 
 export const lacksRecipients = ({code}) => code === 'no-recipients'
 
+/** Returns the name under which a manager shares with their own public key. A new one needs a team name. */
+function ownNameIn(book) {
+  const {actor} = state.me, prefixes = teamPrefixes()
+  if ([...ownersOf(book).values()].includes(actor)) return actor
+  const name = actor.split('@')[0].replace(/[^\w.-]/g, '-')
+  return prefixes.some(prefix => name.startsWith(prefix)) ? name : prefixes[0] + name
+}
+
 /** Explains how to add a recipient to a namespace that has none. */
 export function noRecipientsHelp(ns) {
-  const {actor} = state.me, mayShare = isUnrestrictedAdmin()
-  const isValidName = /^\w[\w.@-]*$/.test(actor) && !/^(age1.*|you|always|add|with|to|from)$/i.test(actor)
-  return callout('warning',
-    h('p', 'This namespace has no recipients to encrypt secrets for. ',
-      mayShare ? 'Run this command where the CLI is logged in.' : 'Ask an unrestricted admin to run this command.',
+  const advice = (step, name) => callout('warning',
+    h('p', 'This namespace has no recipients to encrypt secrets for. ', step,
       ' It shares the secrets with the private key on that machine, and creates one if needed.'),
-    codeBlock(`confman share -always ${ns} ${mayShare && isValidName ? actor : 'admin'} "$(confman -keygen age)" -y`))
+    codeBlock(`confman share -always ${ns} ${shellWord(name)} "$(confman -keygen age)" -y`))
+  const run = name => advice('Run this command where the CLI is logged in.', name)
+  const ask = () => advice('Ask an unrestricted admin to run this command.', 'admin')
+  if (isManager() && canManage(ns)) {
+    const element = h('div')
+    getEntries(namesNamespace, {}, {quiet: true})
+      .then(book => book.some(({key}) => sharingRuleOf(namesNamespace, key)?.name) ? run(ownNameIn(book)) : ask(), ask)
+      .then(content => fill(element, content)) // a manager cannot add the cluster's first rule
+    return element
+  }
+  const {actor} = state.me
+  const isValidName = /^\w[\w.@-]*$/.test(actor) && !/^(age1.*|you|always|add|with|to|from)$/i.test(actor)
+  return isUnrestrictedAdmin() ? run(isValidName ? actor : 'admin') : ask()
 }
 
 /**

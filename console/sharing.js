@@ -7,7 +7,8 @@ import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from
 import {loadLive, loadSecretReport, isAtRisk, isConfigEvent, needsAttention} from './store.js'
 import {get, getAll, getList} from './api.js'
 import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
-import {state, canRead, canWrite, covers, grantsOf, isUnrestrictedAdmin, href, viewHref} from './state.js'
+import {state, canManage, canRead, canWrite, covers, grantsOf, isManager, teamPrefixes, href,
+  viewHref} from './state.js'
 import {isProduction, affectsRecipients, recipientsKey} from './services.js'
 import {ago, count, keyName, longDate, mono} from './format.js'
 import {h, fill, patch} from './dom.js'
@@ -20,8 +21,8 @@ function recipientsPart(ns, {managed, recipients}) {
     recordCell('Public key', h('span.mono', {title: recipient.publicKey}, abbreviate(recipient.publicKey))),
     hasRules && recordCell('Sharing rule', mono(recipient.rules?.join(', ') || '–')))
   const byRules = [
-    'Sharing rules decide who can decrypt new secrets. An unrestricted admin changes them with ',
-    mono('confman share -always'), '.',
+    'Sharing rules decide who can decrypt new secrets. ',
+    'A manager of this namespace or an unrestricted admin changes them with ', mono('confman share -always'), '.',
   ]
   const byList = [
     'New secrets are encrypted for these public keys. Any writer can change ',
@@ -43,8 +44,9 @@ export function sharingRulesSection(book, isCurrent) {
   const row = rule => h('tr', h('th', {scope: 'row'}, mono(rule.pattern)),
     recordCell('Recipient', mono(abbreviate(rule.name))),
     recordCell('Public keys', rule.publicKeys.map(key => h('p.mono', {title: key}, abbreviate(key)))),
-    isCurrent && recordCell('To remove it',
-      codeBlock(unshareCommand(rule), `the command that removes ${rule.name} from ${rule.pattern}`)))
+    isCurrent && recordCell('To remove it', isManager() && !canManage(rule.pattern)
+      ? h('span.muted', 'Not your team’s rule')
+      : codeBlock(unshareCommand(rule), `the command that removes ${rule.name} from ${rule.pattern}`)))
   const columns = ['Namespaces', 'Recipient', 'Public keys', ...isCurrent ? ['To remove it'] : []]
   return [
     h('h2', 'Sharing rules'), h('p.muted', !rules.length && 'There are none. ', sharingRulesHelp()),
@@ -76,7 +78,7 @@ function remedies(secrets, pattern) {
     has('unnamed-recipient') && [
       h('p', 'To name a recipient, run this command with its public key from the Sharing tab. ',
         'Remove an unknown recipient with ', mono('confman unshare'), '.'),
-      codeBlock('confman set confman.names NAME=age1...'),
+      codeBlock(`confman set confman.names ${teamPrefixes()[0] ?? ''}NAME=age1...`),
     ],
     has('cannot-decrypt') && [
       h('p', 'To add the recipients who cannot decrypt, someone who can runs this command, and any ',
@@ -122,6 +124,7 @@ function passwordsSection(showsNamespace) {
 /** Describes what some grants, highest first, allow in a namespace that they all cover. */
 function describePermissions(grants) {
   const [{role}] = grants, rollsBack = grants.some(({role}) => role === 'app')
+  if (grants.some(({role}) => role === 'manager')) return 'Read, change and manage'
   if (role === 'admin') return 'Read and change'
   const more = {approver: ['propose', 'approve'], proposer: ['propose']}[role] ?? []
   return new Intl.ListFormat('en-GB').format(['Read', ...rollsBack ? ['roll back'] : [], ...more])
@@ -194,7 +197,7 @@ export async function sharingView(route, signal) {
   loadReaders()
 
   // Listing API keys also asks every node, so the page does not wait for that either.
-  const access = isUnrestrictedAdmin() && h('div.stack', h('p.muted', 'Loading…'))
+  const access = canManage(ns) && h('div.stack', h('p.muted', 'Loading…'))
   async function loadAccess() {
     try {
       patch(access, accessPart(ns, await getAll('/keys', {}, {signal, quiet: true})))

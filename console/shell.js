@@ -6,7 +6,7 @@ import {awaitsUser} from './proposals.js'
 import {failureActions, failureConclusion, namespacesOf, causeLines} from './failures.js'
 import {failureTone, reasonLines} from './verdict.js'
 import {button, linkButton, firstFew, icon} from './components.js'
-import {state, on, emit, describeRole, deviceStorage, grantsOf, isUnrestrictedAdmin, href, viewHref} from './state.js'
+import {state, on, emit, describeRole, deviceStorage, grantsOf, canManageSome, href, viewHref} from './state.js'
 import {count, duration} from './format.js'
 import {$, h, patch, lazy} from './dom.js'
 
@@ -35,7 +35,7 @@ function drawNavigation() {
   patch($('nav'), link('Settings', href()), proposalsLink(isProposals), link('History', viewHref('history')),
     link('Cluster', viewHref('cluster'),
       cluster.nodes.length > 0 && h('i.dot', {class: tone, role: 'img', 'aria-label': title, title})),
-    isUnrestrictedAdmin() && link('Access', viewHref('access')))
+    canManageSome() && link('Access', viewHref('access')))
   const role = describeRole(view === 'proposal' ? state.proposalNamespace : ns)
   $('who').hidden = false
   $('who').ariaLabel = `${me.actor} ${role}: account and help`

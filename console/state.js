@@ -1,4 +1,4 @@
-import {isSystem, matchesPattern} from './services.js'
+import {isSystem, matchesPattern, namesNamespace} from './services.js'
 
 /**
  * @typedef {{key: string, value: string, type: string, version: number, revision: number,
@@ -110,12 +110,13 @@ export function watchUser() {
   return () => userChanges !== start
 }
 
-export const roles = ['reader', 'app', 'proposer', 'approver', 'admin'] // lowest first
+export const roles = ['reader', 'app', 'proposer', 'approver', 'admin', 'manager'] // lowest first
 
 /** Returns the grants of an API key or the user, highest first. @param {Access} access */
 export function grantsOf({grants, role, namespaces, reads, proposes, approves}) {
   if (grants) return grants
-  const listed = [['reader', reads], ['proposer', proposes], ['approver', approves]]
+  const names = role === 'manager' && [namesNamespace]
+  const listed = [['reader', names], ['reader', reads], ['proposer', proposes], ['approver', approves]]
     .filter(([, patterns]) => patterns)
     .map(([role, namespaces]) => /** @type {Access} */ ({role, namespaces}))
   return [...role ? [{role, namespaces}] : [], ...listed].sort((a, b) => roles.indexOf(b.role) - roles.indexOf(a.role))
@@ -123,8 +124,8 @@ export function grantsOf({grants, role, namespaces, reads, proposes, approves}) 
 
 /** @type {(grant: Access, ns: string) => boolean} */
 export const covers = (grant, ns) => !grant.namespaces || grant.namespaces.some(pattern => matchesPattern(pattern, ns))
-const reaches = (grant, role) => roles.indexOf(grant.role) >= roles.indexOf(role)
-const can = (role, ns) => grantsOf(state.me).some(grant => reaches(grant, role) && covers(grant, ns))
+export const reaches = (grant, role) => roles.indexOf(grant.role) >= roles.indexOf(role)
+export const can = (role, ns) => grantsOf(state.me).some(grant => reaches(grant, role) && covers(grant, ns))
 export const canRead = ns => can('reader', ns)
 export const canApprove = ns => can('approver', ns)
 export const canWrite = ns => can('admin', ns)
@@ -151,8 +152,21 @@ export function whyNotEditable(ns) {
   return state.namespaces.has(ns) ? `Only an admin can change ${ns}.` : `Only an admin can create ${ns}.`
 }
 
-export const isAdmin = () => state.me.role === 'admin'
-export const isUnrestrictedAdmin = () => isAdmin() && !state.me.namespaces
+export const isAdmin = () => reaches(state.me, 'admin')
+export const isUnrestrictedAdmin = () => grantsOf(state.me).some(grant => grant.role === 'admin' && !grant.namespaces)
+
+/** Returns the patterns of the user's team. An unrestricted admin is not limited to one, and gets none. */
+export const teamPatterns = () => isUnrestrictedAdmin() ? []
+  : grantsOf(state.me).filter(({role}) => role === 'manager').flatMap(({namespaces}) => namespaces)
+export const isManager = () => teamPatterns().length > 0
+
+/** Returns how the names of the team's API keys, principals and recipients start. */
+export const teamPrefixes = () =>
+  [...new Set(teamPatterns().filter(pattern => pattern.includes('*')).map(pattern => pattern.split('*')[0]))]
+
+/** Reports whether the user manages the access to a namespace, or to all that match a pattern. */
+export const canManage = ns => isUnrestrictedAdmin() || can('manager', ns)
+export const canManageSome = () => isUnrestrictedAdmin() || isManager()
 
 // A URL fragment is #/NAMESPACE@WHEN/KEY or #/-/VIEW/ARGUMENTS. "-" is not a valid namespace.
 export const encodeKey = key => key.split('/').map(encodeURIComponent).join('/')
