@@ -115,7 +115,6 @@ func (b addressBook) of(t team) teamBook {
 	used := map[string]bool{}
 	for _, rule := range b.allRules() {
 		if !t.covers(rule.pattern) {
-			used[rule.name] = true
 			for _, key := range rule.keys {
 				used[key] = true
 			}

@@ -5,6 +5,7 @@ package main
 
 import (
 	"encoding/json/v2"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -237,8 +238,10 @@ func TestManagerSessions(t *testing.T) {
 	grant(201, adminKey, "prod-leads", "'role':'manager','namespaces':['pay-*-production'],'reads':['common-*']")
 	lead := s.putKey(201, adminKey, "lead", "'role':'manager','namespaces':['pay-*']")
 	grant(201, lead, "pay-devs", "'role':'admin','namespaces':['pay-*-dev']")
+	grant(201, adminKey, "testers", "'role':'admin','namespaces':['pay-*-staging']")
 
-	both := f.session(f.code("dev-leads", "prod-leads", "ops", "pay-devs"))
+	both := f.session(f.code("dev-leads", "prod-leads", "ops", "pay-devs", "testers"))
+	s.putKey(403, both, "pay-a", "'role':'admin','namespaces':['pay-a-staging']")
 	s.putKey(201, both, "pay-a", "'role':'admin','namespaces':['pay-a-dev']")
 	s.putKey(201, both, "pay-b", "'role':'admin','namespaces':['pay-b-production'],'reads':['common-eu']")
 	for _, fields := range []string{"'pay-a-dev','pay-a-production']", "'pay-a-dev'],'reads':['common-eu']", "'pay-a-dev'],'reads':['ops']", "'pay-a-production']"} {
@@ -291,14 +294,14 @@ func TestManagerSessions(t *testing.T) {
 func TestManagerRules(t *testing.T) {
 	s := newTeamTest(t)
 	key := func() string { return newIdentity(t).Recipient().String() }
-	spare, unnamed, bo, two, listed, fresh := key(), key(), key(), key(), key(), key()
+	spare, unnamed, bo, two, idle, listed, fresh := key(), key(), key(), key(), key(), key(), key()
 	s.writeNames(200, adminKey, "", "always", spare+" "+unnamed, "pay-spare", spare)
 	s.writeNames(403, s.lead, "", "...rule/pay-*/pay-a", fresh) // the first rule
 	s.writeNames(403, s.lead, "", "always", spare)
 	s.writeNames(200, adminKey, "", "...rule/pay-*/lead", key())
 	s.writeNames(403, s.lead, "", "...rule/pay-*/lead", "-") // the last
 	s.writeNames(200, adminKey, "", "bo", bo, "pay-alias", bo, "pay-two", two, "...rule/shop-*/pay-two", two,
-		"...rule/shop-*/bo", bo, "...rule/shop-*/pay-ruled", key(), "pay-ruled", key(), "idle", key())
+		"...rule/shop-*/bo", bo, "...rule/shop-*/pay-ruled", key(), "pay-ruled", key(), "idle", idle)
 	s.n.put(t, "other", recipientsKey, listed)
 
 	for _, write := range [][]string{
@@ -306,7 +309,7 @@ func TestManagerRules(t *testing.T) {
 		{"...rule/shop-*/bo", "-"}, {"...rule/pay*/pay-a", fresh}, {"...rule/*-dev/pay-a", fresh}, {"...rule/common-eu/pay-a", fresh},
 		{"pay-a", fresh, "...rule/shop-*/pay-a", fresh},
 		{"cy", fresh}, {"idle", "-"}, {"RULES_FOR", "pay-api"}, {"...rule/pay-*/cy", fresh}, {"...rule/pay-*/bo", fresh}, {"...rule/pay-*/idle", fresh},
-		{"pay-a", bo}, {"...rule/pay-*/pay-a", bo}, {"...rule/pay-*/pay-a", spare},
+		{"pay-a", idle}, {"pay-a", bo}, {"...rule/pay-*/pay-a", bo}, {"...rule/pay-*/pay-a", spare},
 		{"pay-a", unnamed}, {"pay-a", listed}, {"...rule/pay-*/pay-a", listed},
 		{"pay-two", "-"}, {"pay-two", two + " " + fresh}, {"...rule/pay-*/pay-two", fresh},
 		{"pay-spare", "-"}, {"pay-alias", "-"}, {"pay-ruled", "-"},
@@ -337,6 +340,8 @@ func TestManagerRules(t *testing.T) {
 	own := key()
 	s.n.put(t, "pay-own", recipientsKey, own)
 	s.writeNames(200, s.lead, "", "pay-own", own)
+
+	s.writeNames(403, s.putKey(201, s.lead, "pay-dev", "'role':'admin','namespaces':['pay-*'],'reads':['confman.names']"), "", "pay-b", key())
 
 	// The role admin in confman.names adds the names, but no rule.
 	wide := s.putKey(201, adminKey, "wide", "'role':'manager','namespaces':['pay-*','confman.names']")
@@ -384,5 +389,17 @@ func TestManagerKeyLimits(t *testing.T) {
 		if err := tc.ring.checkKeyChange(tc.ring.lookup("secret").caller, tc.old, tc.next); (err == nil) != tc.isAllowed {
 			t.Errorf("case %d: got %v, want allowed = %v", i, err, tc.isAllowed)
 		}
+	}
+}
+
+// TestManagerAndSSONames checks that a manager cannot take the name of an SSO user, whose issuer may
+// name users by a claim that looks like a team name.
+func TestManagerAndSSONames(t *testing.T) {
+	t.Parallel()
+	user, _ := loginResult{Name: "pay-ana", Issuer: "acme", Subject: "1"}.userKey(nil, hashKey("session"), nil, time.Now())
+	ring := newTestRing(append(configKeys(keyConfig{Key: "secret", Name: "lead", Role: "manager", Namespaces: []string{"pay-*"}}), *user))
+	posing := &apiKey{Name: "pay-new", keyPolicy: keyPolicy{Role: "app", Principal: "pay-ana", Namespaces: patterns{"pay-api"}}}
+	if err := ring.checkKeyChange(ring.lookup("secret").caller, nil, posing); !errors.Is(err, errForbidden) {
+		t.Errorf("got %v, want a refusal", err)
 	}
 }
