@@ -108,21 +108,25 @@ func (k keyPolicy) checkControls(name string, other keyPolicy) error {
 // A teamBook is confman.names as it concerns one team.
 type teamBook struct {
 	team
-	isUsedOutside map[string]bool // the public keys of "always" and of the other rules, and all their names
+
+	// outsideRule maps the public keys of "always" and of the other rules, and all their names, to one such rule.
+	outsideRule map[string]string
 }
 
 func (b addressBook) of(t team) teamBook {
-	used := map[string]bool{}
+	used := map[string]string{}
 	for _, rule := range b.allRules() {
 		if !t.covers(rule.pattern) {
 			for _, key := range rule.keys {
-				used[key] = true
+				used[key] = sharingRuleKey(rule.pattern, rule.name)
 			}
 		}
 	}
 	for entry := range b {
-		if slices.ContainsFunc(b.publicKeys(entry), func(key string) bool { return used[key] }) {
-			used[ownerName(entry)] = true
+		for _, key := range b.publicKeys(entry) {
+			if used[key] != "" {
+				used[ownerName(entry)] = used[key]
+			}
 		}
 	}
 	return teamBook{t, used}
@@ -133,5 +137,5 @@ func (b teamBook) owns(key string) bool {
 	if isSharingRule(key) {
 		return b.covers(parseSharingRule(key, "").pattern)
 	}
-	return b.hasName(key) && !b.isUsedOutside[key]
+	return b.hasName(key) && b.outsideRule[key] == ""
 }

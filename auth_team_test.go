@@ -160,11 +160,15 @@ func TestManagerKeys(t *testing.T) {
 	s.putKey(200, s.devLead, "pay-agent", dev+",'principal':'pay-dev1','reads':['pay-*']")
 	s.putKey(403, s.devLead, "pay-third", dev+",'principal':'pay-dev1'")
 
+	s.putKey(201, s.devLead, "pay-squat", dev+",'principal':'pay-db'")
 	for _, caller := range []string{adminKey, s.lead} {
+		s.putKey(409, caller, "pay-db", "'role':'app','namespaces':['pay-db-production']")
 		s.putKey(409, caller, "pay-dev1", "'role':'admin','namespaces':['pay-*']")
 		s.putKey(409, caller, "pay-dev1", dev+",'reads':['common-production']")
 		s.putKey(200, caller, "pay-dev1", "'role':'reader','namespaces':['pay-*-dev']")
 	}
+	s.putKey(409, adminKey, "on-call", "'role':'app','namespaces':['pay-db-production'],'principal':'pay-dev1'")
+	s.want(204, s.lead, "DELETE", "keys/pay-squat", "")
 	s.putKey(409, adminKey, "pay-dev1", dev+",'principal':'bo'")
 	s.putKey(409, adminKey, "pay-reader", "'role':'manager','namespaces':['pay-*']")
 	s.putKey(200, s.lead, "pay-reader", "'role':'admin','namespaces':['pay-*']")
@@ -202,7 +206,7 @@ func TestManagerKeys(t *testing.T) {
 		slices.Sort(keys)
 		return slices.Compact(keys)
 	}
-	want := strings.Fields("pay-agent pay-api pay-deputy pay-dev1 pay-posing pay-reader pay-wide revoked:pay-file")
+	want := strings.Fields("pay-agent pay-api pay-deputy pay-dev1 pay-posing pay-reader pay-squat pay-wide revoked:pay-file")
 	if diff := cmp.Diff(want, seen("audit?limit=1000")); diff != "" {
 		t.Errorf("the manager's events (-want +got):\n%s", diff)
 	}
@@ -211,12 +215,17 @@ func TestManagerKeys(t *testing.T) {
 	}
 }
 
-// TestManagerWithdraws checks that a principal alone does not reach a proposal outside the team.
+// TestManagerWithdraws checks that a principal alone can neither withdraw nor block a proposal outside the team.
 func TestManagerWithdraws(t *testing.T) {
 	s := newTeamTest(t)
 	s.n.put(t, "pay-api-production", "A", "1")
 	posing := s.putKey(201, s.devLead, "pay-ana", "'role':'admin','namespaces':['pay-*-dev'],'reads':['pay-*']")
-	own := s.putKey(201, adminKey, "ana", "'role':'reader','namespaces':['pay-*'],'proposes':['pay-*'],'principal':'pay-ana'")
+	own := s.putKey(201, adminKey, "ana", "'role':'reader','namespaces':['pay-*'],'proposes':['pay-*-production'],'principal':'pay-ana'")
+	s.n.put(t, "pay-api-dev", "A", "1")
+	for range maxOpenProposals {
+		s.want(202, posing, "PATCH", "config/pay-api-dev?propose", `{"A":"2"}`)
+	}
+	s.want(409, posing, "PATCH", "config/pay-api-dev?propose", `{"A":"2"}`)
 	var opened struct {
 		Proposal int `json:"proposal"`
 	}
@@ -285,9 +294,16 @@ func TestManagerSessions(t *testing.T) {
 
 	// The grant of one person names the secrets that they wrote, and a manager's what it may have issued.
 	s.putKey(201, lead, "pay-ana", "'role':'admin','namespaces':['pay-*-dev'],'issuer':'acme','claims':{'email':'ANA@acme.com'}")
+	s.putKey(403, lead, "pay-ana-agent", "'role':'admin','namespaces':['pay-*-dev'],'principal':'pay-ana'")
 	newShell(t, f.session(f.code()), s.n).wantExit(0, "typed", "set pay-a-dev -secret TOKEN", "")
 	newShell(t, lead, s.n).wantExit(0, "", "key rm pay-ana", "pay-a-dev/TOKEN")
-	newShell(t, adminKey, s.n).wantExit(0, "", "key rm dev-leads", ": pay-a, pay-devs;", ": bo;")
+	admin := newShell(t, adminKey, s.n)
+	admin.wantExit(0, "", "key rm dev-leads", ": pay-a, pay-devs;", ": bo;")
+
+	// Without a stored user, nothing shows under which name the log has that person.
+	admin.wantExit(0, "", "key add di -role manager -namespaces pay-*-dev -from acme email=di@acme.com")
+	admin.wantExit(0, "", "key add on-call -principal di@acme.com")
+	admin.wantExit(0, "", "key rm di", ": pay-a, pay-devs;", "-by acme/")
 }
 
 // TestManagerRules checks what a manager may write to confman.names.
@@ -370,7 +386,13 @@ func TestManagerKeyLimits(t *testing.T) {
 		keys = append(keys, stored(fmt.Sprint("pay-", i)), stored(fmt.Sprint("shop-", i)))
 	}
 	old, added, large := stored("pay-1"), stored("pay-new"), stored("pay-1")
-	large.Namespaces = slices.Repeat(patterns{"pay-api"}, 1000)
+	large.Namespaces = slices.Repeat(patterns{"pay-api"}, maxTeamBytes/5)
+	grants := slices.Clone(keys[:1+2*maxTeamGrants])
+	for i := 1; i < len(grants); i++ {
+		grants[i].Issuer = "acme"
+	}
+	grant := stored("pay-new")
+	grant.Issuer = "acme"
 	rotated := func(grace time.Duration) *apiKey {
 		k := stored("pay-1")
 		k.Old = []expiringKey{{hashKey("old"), time.Now().Add(grace)}}
@@ -384,7 +406,8 @@ func TestManagerKeyLimits(t *testing.T) {
 	}{
 		{withRoom, nil, &added, true}, {full, nil, &added, false}, {full, &old, &old, true},
 		{withRoom, &old, rotated(time.Hour), true}, {full, &old, rotated(time.Hour), false}, {full, &old, rotated(-time.Hour), true},
-		{withRoom, &old, &large, false}, {withRoom, &large, &large, true},
+		{withRoom, &old, &large, false}, {newTestRing(append(keys[:1:1], large)), &large, &large, true},
+		{newTestRing(grants), nil, &added, true}, {newTestRing(grants), nil, &grant, false},
 	} {
 		if err := tc.ring.checkKeyChange(tc.ring.lookup("secret").caller, tc.old, tc.next); (err == nil) != tc.isAllowed {
 			t.Errorf("case %d: got %v, want allowed = %v", i, err, tc.isAllowed)

@@ -53,6 +53,9 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 			warnf("cannot list the other API keys of %s: %v", h.name, err)
 		}
 		warnOtherKeys(h.name, remaining)
+		if h.hasOtherNames && slices.ContainsFunc(remaining, func(k keyInfo) bool { return k.Issuer == "" && h.is(k.Principal) }) {
+			warnf(`the audit log records the tokens of %s under another name; find what they wrote with "confman log -by %s/"`, h.name, keys[i].Issuer)
+		}
 		written := c.readAuthorship(ctx, h)
 		c.warnIssued(ctx, keys[i], h, remaining, written)
 		c.warnWrittenSecrets(ctx, h.name, written)
@@ -77,7 +80,9 @@ func warnOtherKeys(principal string, keys []keyInfo) {
 // A holder is the person or service that has used an API key.
 type holder struct {
 	name   string
-	actors []string // under which the audit log can record them; nil for a grant that admits a group
+	actors []string // under which the audit log can record them
+
+	hasOtherNames bool // perhaps, as with a grant that admits a group
 }
 
 // holderOf returns the holder of k, which is among keys.
@@ -85,16 +90,16 @@ func holderOf(k keyInfo, keys []keyInfo) holder {
 	email := k.Claims["email"]
 	switch {
 	case k.MatchedKeys != nil: // an SSO user; see issuerSet.actor
-		return holder{k.Principal, []string{k.Principal, k.Issuer + "/" + k.Claims["sub"]}}
+		return holder{name: k.Principal, actors: []string{k.Principal, k.Issuer + "/" + k.Claims["sub"]}}
 	case k.Issuer == "":
-		return holder{k.Principal, []string{k.Principal}}
+		return holder{name: k.Principal, actors: []string{k.Principal}}
 	case email == "" || strings.Contains(email, "*"):
-		return holder{name: k.Principal}
+		return holder{name: k.Principal, hasOtherNames: true}
 	}
-	h := holder{email, []string{email}}
-	for _, user := range keys { // an issuer may name its users by another claim
+	h := holder{name: email, actors: []string{email}, hasOtherNames: true}
+	for _, user := range keys { // only an SSO user shows their other names
 		if slices.Contains(user.MatchedKeys, k.Name) {
-			h.actors = uniqueStrings(h.actors, holderOf(user, nil).actors)
+			h.actors, h.hasOtherNames = uniqueStrings(h.actors, holderOf(user, nil).actors), false
 		}
 	}
 	return h
@@ -216,7 +221,7 @@ func (k keyPolicy) keepsTeam(old keyPolicy) bool {
 // manager has issued, it lists all that they could have.
 func (c *keyCmd) warnIssued(ctx context.Context, old keyInfo, h holder, keys []keyInfo, a authorship) {
 	isManager := old.Role == managerRole
-	isUnsure := isManager && (h.actors == nil || a.trimmed != nil || a.isPartial)
+	isUnsure := isManager && (h.hasOtherNames || a.trimmed != nil || a.isPartial)
 	perhaps := ""
 	if isUnsure {
 		perhaps = "may have "

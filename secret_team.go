@@ -44,8 +44,11 @@ func (v *view) checkTeamEntries(own teamBook, book addressBook, changes []change
 	owners := book.names()
 	listedOutside := sync.OnceValue(func() map[string]bool { return v.listedOutside(own.team) })
 	for _, ch := range changes {
+		if own.hasName(ch.Key) && !own.owns(ch.Key) {
+			return own.usedOutsideError(ch.Key)
+		}
 		if !own.owns(ch.Key) {
-			return errForbidden.quotef("%s is not yours: you manage the sharing rules within %s, and the names %s that no other rule uses",
+			return errForbidden.quotef("%s is not yours: you manage the sharing rules within %s, and the names %s",
 				truncate(ch.Key, 200), strings.Join(own.team, ","), own.nameRule())
 		}
 		if ch.Value == nil {
@@ -64,16 +67,22 @@ func (v *view) checkTeamEntries(own teamBook, book addressBook, changes []change
 			case owners[key] == name:
 			case owners[key] != "":
 				return errForbidden.quotef("the public key %s is listed as %s; share with that name", abbreviateKey(key), truncate(owners[key], 100))
-			case own.isUsedOutside[key] || listedOutside()[key]:
+			case own.outsideRule[key] != "" || listedOutside()[key]:
 				return errForbidden.errorf("the public key %s is a recipient outside your team, so an unrestricted admin must name it first",
 					abbreviateKey(key))
-			case !own.hasName(name) || own.isUsedOutside[name]:
-				return errForbidden.quotef("a new public key needs a name %s that no rule outside your team uses, not %s",
-					own.nameRule(), truncate(name, 100))
+			case own.outsideRule[name] != "":
+				return own.usedOutsideError(name)
+			case !own.hasName(name):
+				return errForbidden.quotef("a new public key needs a name %s, not %s", own.nameRule(), truncate(name, 100))
 			}
 		}
 	}
 	return nil
+}
+
+func (b teamBook) usedOutsideError(name string) error {
+	return errForbidden.quotef("the sharing rule %s, which is outside your team, uses the name %s; choose another name, or ask an unrestricted admin",
+		truncate(b.outsideRule[name], 200), truncate(name, 100))
 }
 
 func onlyPublicKeysError(key string) error {
