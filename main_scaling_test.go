@@ -5,6 +5,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -53,6 +54,12 @@ func BenchmarkScaling(b *testing.B) {
 		{"run/secrets", 50, prepareRun},
 		{"authenticate/api-keys", 1000, prepareAuthenticate},
 		{"key-change/api-keys", 300, prepareKeyChange},
+		{"teams-authenticate/api-keys", 200, prepareTeamAuthenticate(false)},
+		{"teams-token/api-keys", 200, prepareTeamAuthenticate(true)},
+		{"teams-admin-put/api-keys", 200, prepareTeamRequest("admin", "PUT")},
+		{"teams-admin-list/api-keys", 200, prepareTeamRequest("admin", "GET")},
+		{"teams-manager-put/api-keys", 200, prepareTeamRequest("manager", "PUT")},
+		{"teams-manager-list/api-keys", 200, prepareTeamRequest("manager", "GET")},
 	} {
 		b.Run(job.name, func(b *testing.B) {
 			size, runs := job.size, 5
@@ -322,15 +329,84 @@ func prepareAuthenticate(b *testing.B, size int) func() time.Duration {
 	}
 	ring := newTestRing(configKeys(keys...))
 	r := newAdminRequest(b.Context(), "/", "X-API-Key", keys[size-1].Key)
+	return timeAuthentication(b, 1000, ring.authenticate, r)
+}
+
+func timeAuthentication(b *testing.B, requests int, authenticate func(*http.Request) (caller, error), r *http.Request) func() time.Duration {
 	return func() time.Duration {
-		const requests = 1000
 		start := time.Now()
 		for range requests {
-			if _, err := ring.authenticate(r); err != nil {
+			if _, err := authenticate(r); err != nil {
 				b.Fatal(err)
 			}
 		}
-		return time.Since(start) / requests
+		return time.Since(start) / time.Duration(requests)
+	}
+}
+
+// scalingTeams is the number of managers. Their teams share the API keys evenly.
+const scalingTeams = 40
+
+// prepareTeamAuthenticate authenticates a manager by API key or by token. In the latter case, all the API
+// keys are grants of the token's issuer.
+func prepareTeamAuthenticate(byToken bool) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		issuer := newFakeIssuer(b)
+		var keys []apiKey
+		for i := range scalingTeams + size {
+			name := fmt.Sprintf("team%d-%d", i%scalingTeams, i)
+			k := apiKey{Name: name, Digest: hashKey(name)}
+			k.keyPolicy = keyPolicy{Role: "app", Principal: name, Namespaces: patterns{fmt.Sprintf("team%d-*", i%scalingTeams)}}
+			if i < scalingTeams {
+				k.Role = "manager"
+			}
+			if byToken {
+				k.Digest, k.Issuer, k.Claims = "", "ci", requiredClaims{"sub": name}
+			}
+			keys = append(keys, k)
+		}
+		a := new(authenticator)
+		a.ring.Store(newTestRing(keys))
+		a.issuers.Store(issuerSetFor(issuer, b.TempDir()))
+		credential, requests := keys[0].Name, 1000
+		if byToken {
+			credential, requests = issuer.sign(githubClaims, "sub", keys[0].Name), 50
+		}
+		return timeAuthentication(b, requests, a.authenticate, newAdminRequest(b.Context(), "/", "X-API-Key", credential))
+	}
+}
+
+// prepareTeamRequest changes the principal of a team's API key, or lists the API keys.
+func prepareTeamRequest(role, method string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, key := startCluster(b, 1).nodes[0], adminKey
+		for i := range scalingTeams {
+			if manager := n.addKey(b, fmt.Sprint("lead", i), "manager", fmt.Sprintf("team%d-*", i)); i == 0 && role == "manager" {
+				key = manager
+			}
+		}
+		for i := range size {
+			n.addKey(b, fmt.Sprintf("team%d-%d", i%scalingTeams, i), "app", fmt.Sprintf("team%d-api", i%scalingTeams))
+		}
+		return func() time.Duration {
+			const requests = 20
+			start := time.Now()
+			for i := range requests {
+				path, body := "/api/v1/keys?limit=10000", ""
+				if method == "PUT" {
+					path, body = "/api/v1/keys/team0-0", fmt.Sprintf(`{"role":"app","principal":"team0-p%d","namespaces":["team0-api"]}`, i)
+				}
+				r, _ := http.NewRequest(method, n.url+path, strings.NewReader(body))
+				r.Header.Set("X-API-Key", key)
+				resp, err := client.Do(r) // do would also time its check against openapi.json
+				if err != nil || resp.StatusCode != http.StatusOK {
+					b.Fatal(resp, err)
+				}
+				io.Copy(io.Discard, resp.Body)
+				resp.Body.Close()
+			}
+			return time.Since(start) / requests
+		}
 	}
 }
 

@@ -5,6 +5,7 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -18,12 +19,15 @@ import (
 )
 
 // TestRollingUpgradeAndRollback checks that nodes of the latest release and of this version work
-// together and accept the CLI's writes, whichever of them is the leader.
+// together and accept the CLI's writes, whichever of them is the leader. The release replicates what a
+// manager does, and refuses only the manager's own API key.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	previous := releaseBinary(t, latestRelease)
 	c := newCluster(t, 3, fastElections, withAPIKey("cm_first", "leaver", "admin"), withAPIKey("cm_second", "leaver", "admin"))
 	c.startWith(previous)
+	newShell(t, adminKey, c.leader()).wantExit(1, "", "key add x -role manager -namespaces pay-*", "upgrade")
+	var manager, agent string
 	for _, exe := range []string{"", previous} {
 		for i, n := range c.nodes {
 			n.stop()
@@ -35,6 +39,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 				c.leader().moveLeader(t, n)
 				c.leader()
 				newShell(t, adminKey, n).wantExit(0, "", "key rm leaver", "every node")
+				manager, agent = n.setUpTeam(t)
 			}
 			awaitAccess(t, "cm_first", http.StatusUnauthorized, c.nodes...)
 			awaitAccess(t, "cm_second", http.StatusUnauthorized, c.nodes...)
@@ -47,7 +52,40 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			c.converge()
 		}
 	}
+
+	awaitAccess(t, manager, http.StatusUnauthorized, c.nodes...)
+	for _, n := range c.nodes {
+		mustContain(t, n.auditLog(t, "pay-api")[0].Comment, "pay-agent")
+		newShell(t, agent, n).mustRun("set", "pay-api", n.id+"=1")
+		mustContain(t, newShell(t, adminKey, n).mustRun("key"), "pay-agent")
+	}
 	c.verifyAuditLogs()
+}
+
+// setUpTeam adds a manager, who adds a sharing rule and an API key whose name is not its principal. That API
+// key then writes to pay-api. n must be the leader.
+func (n *node) setUpTeam(t *testing.T) (manager, agent string) {
+	t.Helper()
+	send := func(key, method, path, body string) (secret string) {
+		t.Helper()
+		resp := mustDo(t, method, n.url+path, key, body)
+		var issued struct{ Key string }
+		if err := json.Unmarshal(resp.body, &issued); err != nil || resp.status/100 != 2 {
+			t.Fatalf("%s %s: %v (%v)", method, path, resp, err)
+		}
+		return issued.Key
+	}
+	addRule := func(key, name string) {
+		t.Helper()
+		body := fmt.Sprintf(`{"changes":{%q:{"value":"%s"}}}`, sharingRuleKey("pay-*", name), newIdentity(t).Recipient())
+		send(key, "POST", "/api/v1/batch/"+namesNamespace, body)
+	}
+	manager = n.addKey(t, "lead", "manager", "pay-*")
+	addRule(adminKey, "lead")
+	addRule(manager, "pay-ana")
+	agent = send(manager, "PUT", "/api/v1/keys/pay-agent", `{"role":"admin","principal":"pay-ana","namespaces":["pay-api"]}`)
+	send(agent, "PATCH", "/api/v1/config/pay-api", `{"K":"v"}`)
+	return manager, agent
 }
 
 // TestTemporaryChangesDuringUpgrade checks that a node of the latest release derives the same state from the
