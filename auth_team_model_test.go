@@ -130,7 +130,7 @@ func (g modelManager) isTeamName(name string) bool {
 func (g modelManager) controls(name string, k keyPolicy) bool {
 	return g.isTeamName(name) && g.isTeamName(k.Principal) && name != teamFileKey && k.Role != "manager" && k.Namespaces != nil &&
 		liesWithin(g.Namespaces, slices.Concat(k.Namespaces, k.Proposes, k.Approves)...) &&
-		liesWithin(slices.Concat(g.Namespaces, g.Reads, []string{namesNamespace}), k.Reads...)
+		liesWithin(slices.Concat(g.Namespaces, g.Reads, g.Proposes, g.Approves, []string{namesNamespace}), k.Reads...)
 }
 
 // A teamBookState maps the keys of confman.names to their values.
@@ -337,11 +337,9 @@ func (b teamBookState) with(events ...event) teamBookState {
 // whyForbidden returns how the events of one write break the promise, or "".
 func (m *teamModel) whyForbidden(who *teamActor, events []event) (why string) {
 	e := events[0]
-	if old, exists := m.keys[e.Key]; exists && e.Action == "key.set" {
-		for name, k := range m.keys {
-			if k.Role == "manager" && modelManager(k).controls(e.Key, old) && !modelManager(k).controls(e.Key, policyOfEvent(e)) {
-				return "an API key is extended beyond the manager " + name
-			}
+	if e.Action == "key.set" {
+		if why := m.whyManagerGains(e.Key, policyOfEvent(e)); why != "" {
+			return why
 		}
 	}
 	for _, name := range who.grants { // one of them must allow the whole write
@@ -365,6 +363,24 @@ func (m *teamModel) whyForbidden(who *teamActor, events []event) (why string) {
 	return why
 }
 
+// whyManagerGains returns how a manager would gain from a new policy for an API key beyond them, or "".
+func (m *teamModel) whyManagerGains(name string, next keyPolicy) string {
+	old := m.keys[name]
+	isNewApp := next.Role == "app" && next.Issuer == "" && (old.Role != "app" || old.Principal != next.Principal)
+	for manager, k := range m.keys {
+		if k.Role != "manager" || modelManager(k).controls(name, next) {
+			continue
+		}
+		for held, policy := range m.keys {
+			sharesGroups := isNewApp && policy.Issuer == "" && policy.Principal == next.Principal
+			if (held == name || sharesGroups) && modelManager(k).controls(held, policy) {
+				return fmt.Sprintf("the manager %s gains through the API key %s", manager, held)
+			}
+		}
+	}
+	return ""
+}
+
 func (m *teamModel) whyKeyForbidden(g modelManager, e event) string {
 	old, exists := m.keys[e.Key]
 	if exists && !g.controls(e.Key, old) {
@@ -378,7 +394,8 @@ func (m *teamModel) whyKeyForbidden(g modelManager, e event) string {
 		return "issues an API key that is beyond them"
 	}
 	for name, other := range m.keys {
-		if next.Principal != old.Principal && strings.EqualFold(next.Principal, other.Principal) && !g.controls(name, other) {
+		isAnothers := !g.controls(name, other) || other.Issuer != "" && name != e.Key
+		if next.Principal != old.Principal && strings.EqualFold(next.Principal, other.Principal) && isAnothers {
 			return "takes the principal of " + name
 		}
 	}
