@@ -34,6 +34,14 @@ func (gs grants) manages(pattern string) bool {
 	return slices.ContainsFunc(gs.teams(), func(t team) bool { return t.covers(pattern) })
 }
 
+// readable returns the patterns that a manager reads, apart from confman.names.
+func (gs grants) readable() (all []string) {
+	for _, g := range gs {
+		all = uniqueStrings(all, g.Namespaces)
+	}
+	return withoutStrings(all, []string{namesNamespace})
+}
+
 // prefixes returns how the team's names start: like its patterns, up to the wildcard.
 func (t team) prefixes() (prefixes []string) {
 	for _, pattern := range t {
@@ -65,8 +73,10 @@ func (t team) hasName(name string) bool {
 
 // nameRule describes hasName in error messages.
 func (t team) nameRule() string {
-	return "of the form " + strings.Join(uniqueStrings(t.prefixes()), "NAME or ") + "NAME"
+	return "must have the form " + strings.Join(uniqueStrings(t.prefixes()), "NAME or ") + "NAME"
 }
+
+func (t team) String() string { return strings.Join(t, ",") }
 
 // covers reports whether every namespace that matches a pattern is the team's. That is so exactly if one
 // of its patterns matches the text of the other.
@@ -78,28 +88,28 @@ func (t team) overlaps(pattern string) bool {
 	return slices.ContainsFunc(t, func(own string) bool { return patternsOverlap(own, pattern) })
 }
 
-// checkControls returns why a manager with this policy does not control a stored API key, or nil.
+// checkControls returns what a stored API key lacks for a manager with this policy to control it, or nil.
 func (k keyPolicy) checkControls(name string, other keyPolicy) error {
 	own := team(k.Namespaces)
 	switch {
 	case !own.hasName(name):
-		return fmt.Errorf("its name is not %s", own.nameRule())
+		return fmt.Errorf("its name %s", own.nameRule())
 	case !own.hasName(other.Principal):
-		return fmt.Errorf("its principal is not %s", own.nameRule())
+		return fmt.Errorf("its principal %s", own.nameRule())
 	case other.Role == managerRole:
-		return errors.New("it has the role manager")
+		return errors.New("its role must be reader, app or admin")
 	case other.Namespaces == nil:
-		return fmt.Errorf("it is not limited to -namespaces within %s", strings.Join(own, ","))
+		return fmt.Errorf("it must be limited to -namespaces within %s", own)
 	}
 	for _, pattern := range slices.Concat(other.Namespaces, other.Proposes, other.Approves) {
 		if !own.covers(pattern) {
-			return fmt.Errorf("%s is outside %s, and only -reads may reach further", pattern, strings.Join(own, ","))
+			return fmt.Errorf("%s is outside %s, so it must be among the additional read-only namespaces (-reads)", pattern, own)
 		}
 	}
 	held := k.grants()
 	for _, pattern := range other.Reads {
 		if !held.can(roleReader, pattern) { // as in covers
-			return fmt.Errorf("it reads %s, which the manager cannot read", pattern)
+			return fmt.Errorf("it must read only %s, not %s", strings.Join(held.readable(), ","), pattern)
 		}
 	}
 	return nil

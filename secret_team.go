@@ -44,12 +44,12 @@ func (v *view) checkTeamEntries(own teamBook, book addressBook, changes []change
 	owners := book.names()
 	listedOutside := sync.OnceValue(func() map[string]bool { return v.listedOutside(own.team) })
 	for _, ch := range changes {
-		if own.hasName(ch.Key) && !own.owns(ch.Key) {
-			return own.usedOutsideError(ch.Key)
-		}
-		if !own.owns(ch.Key) {
-			return errForbidden.quotef("%s is not yours: you manage the sharing rules within %s, and the names %s",
-				truncate(ch.Key, 200), strings.Join(own.team, ","), own.nameRule())
+		switch {
+		case own.owns(ch.Key):
+		case decidesRecipients(ch.Key):
+			return errForbidden.quotef("that sharing rule is outside %s; ask its manager or an unrestricted admin to change %s", own.team, truncate(ch.Key, 200))
+		default:
+			return own.nameError(ch.Key)
 		}
 		if ch.Value == nil {
 			continue
@@ -70,17 +70,19 @@ func (v *view) checkTeamEntries(own teamBook, book addressBook, changes []change
 			case own.outsideRule[key] != "" || listedOutside()[key]:
 				return errForbidden.errorf("the public key %s is a recipient outside your team, so an unrestricted admin must name it first",
 					abbreviateKey(key))
-			case own.outsideRule[name] != "":
-				return own.usedOutsideError(name)
-			case !own.hasName(name):
-				return errForbidden.quotef("a new public key needs a name %s, not %s", own.nameRule(), truncate(name, 100))
+			case !own.hasName(name) || own.outsideRule[name] != "":
+				return own.nameError(name)
 			}
 		}
 	}
 	return nil
 }
 
-func (b teamBook) usedOutsideError(name string) error {
+// nameError explains why a manager cannot change a name, or give it a new public key.
+func (b teamBook) nameError(name string) error {
+	if !b.hasName(name) {
+		return errForbidden.quotef("a manager's name for a public key %s, which %s does not", b.nameRule(), truncate(name, 100))
+	}
 	return errForbidden.quotef("the sharing rule %s, which is outside your team, uses the name %s; choose another name, or ask an unrestricted admin",
 		truncate(b.outsideRule[name], 200), truncate(name, 100))
 }

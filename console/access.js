@@ -221,8 +221,9 @@ function editKey(key, notice) {
   const reads = patternsInput(key?.reads, 'optional')
   const proposes = patternsInput(key?.proposes, 'optional'), approves = patternsInput(key?.approves, 'optional')
   const expiry = expiryPicker(key?.notAfter)
+  const readable = grantsOf(state.me).flatMap(grant => grant.namespaces ?? '*').filter(ns => ns !== namesNamespace)
   const readsField = field('Additional read-only namespaces', reads,
-    text => ({hint: isManager() ? 'You can pass on only what you read.' : '', ...validatePatterns(text)}))
+    text => ({hint: isManager() ? `They must lie within ${readable.join(', ')}` : '', ...validatePatterns(text)}))
   const scopeField = field('Scope', scope)
   const isLimited = () => scopeField.hidden || scope.value === 'some'
   role.toggleAttribute('data-autofocus', !!key)
