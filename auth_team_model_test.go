@@ -338,7 +338,7 @@ func (b teamBookState) with(events ...event) teamBookState {
 func (m *teamModel) whyForbidden(who *teamActor, events []event) (why string) {
 	e := events[0]
 	if e.Action == "key.set" {
-		if why := m.whyManagerGains(e.Key, policyOfEvent(e)); why != "" {
+		if why := m.whyExtended(e.Key, policyOfEvent(e)); why != "" {
 			return why
 		}
 	}
@@ -363,18 +363,21 @@ func (m *teamModel) whyForbidden(who *teamActor, events []event) (why string) {
 	return why
 }
 
-// whyManagerGains returns how a manager would gain from a new policy for an API key beyond them, or "".
-func (m *teamModel) whyManagerGains(name string, next keyPolicy) string {
+// whyExtended returns how an API key's next policy, whoever sets it, extends what a manager may hold, or "".
+func (m *teamModel) whyExtended(name string, next keyPolicy) string {
 	old := m.keys[name]
 	isNewApp := next.Role == "app" && next.Issuer == "" && (old.Role != "app" || old.Principal != next.Principal)
 	for manager, k := range m.keys {
-		if k.Role != "manager" || modelManager(k).controls(name, next) {
+		g := modelManager(k)
+		if g.Role != "manager" || g.controls(name, next) {
 			continue
 		}
-		for held, policy := range m.keys {
-			sharesGroups := isNewApp && policy.Issuer == "" && policy.Principal == next.Principal
-			if (held == name || sharesGroups) && modelManager(k).controls(held, policy) {
-				return fmt.Sprintf("the manager %s gains through the API key %s", manager, held)
+		if g.controls(name, old) {
+			return "an API key is extended beyond the manager " + manager
+		}
+		for heldName, held := range m.keys {
+			if isNewApp && held.Principal == next.Principal && held.Issuer == "" && g.controls(heldName, held) {
+				return "a service gets the principal of an API key of the manager " + manager
 			}
 		}
 	}
@@ -394,8 +397,8 @@ func (m *teamModel) whyKeyForbidden(g modelManager, e event) string {
 		return "issues an API key that is beyond them"
 	}
 	for name, other := range m.keys {
-		isAnothers := !g.controls(name, other) || other.Issuer != "" && name != e.Key
-		if next.Principal != old.Principal && strings.EqualFold(next.Principal, other.Principal) && isAnothers {
+		isTaken := !g.controls(name, other) || other.Issuer != "" && name != e.Key
+		if next.Principal != old.Principal && strings.EqualFold(next.Principal, other.Principal) && isTaken {
 			return "takes the principal of " + name
 		}
 	}
@@ -466,10 +469,12 @@ func (m *teamModel) step() {
 	for i, w := range writes {
 		secret := w.who.secret()
 		wg.Go(func() {
-			var err error
-			if responses[i], err = do(w.method, m.n.url+w.target, secret, w.body); err != nil || responses[i].status >= 500 {
-				m.t.Errorf("%v: got %v (%v)", w.modelWrite, responses[i], err)
+			resp, err := do(w.method, m.n.url+w.target, secret, w.body)
+			// A write gets a 503 if another changes its caller's permissions meanwhile.
+			if err != nil || resp.status >= 500 && (resp.status != http.StatusServiceUnavailable || len(writes) == 1) {
+				m.t.Errorf("%v: got %v (%v)", w.modelWrite, resp, err)
 			}
+			responses[i] = resp
 		})
 	}
 	if wg.Wait(); m.t.Failed() {

@@ -25,6 +25,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	previous := releaseBinary(t, latestRelease)
 	c := newCluster(t, 3, fastElections, withAPIKey("cm_first", "leaver", "admin"), withAPIKey("cm_second", "leaver", "admin"))
+	c.expectedErrors = append(c.expectedErrors, "key lead.Role") // the release logs that it ignores the manager
 	c.startWith(previous)
 	newShell(t, adminKey, c.leader()).wantExit(1, "", "key add x -role manager -namespaces pay-*", "upgrade")
 	var manager, agent string
@@ -57,7 +58,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	for _, n := range c.nodes {
 		mustContain(t, n.auditLog(t, "pay-api")[0].Comment, "pay-agent")
 		newShell(t, agent, n).mustRun("set", "pay-api", n.id+"=1")
-		mustContain(t, newShell(t, adminKey, n).mustRun("key"), "pay-agent")
+		newShell(t, adminKey, n).wantExit(0, "", "key", "pay-agent")
 	}
 	c.verifyAuditLogs()
 }
