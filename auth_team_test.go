@@ -253,8 +253,10 @@ func TestManagerSessions(t *testing.T) {
 	s.putKey(403, both, "pay-a", "'role':'admin','namespaces':['pay-a-staging']")
 	s.putKey(201, both, "pay-a", "'role':'admin','namespaces':['pay-a-dev']")
 	s.putKey(201, both, "pay-b", "'role':'admin','namespaces':['pay-b-production'],'reads':['common-eu']")
-	for _, fields := range []string{"'pay-a-dev','pay-a-production']", "'pay-a-dev'],'reads':['common-eu']", "'pay-a-dev'],'reads':['ops']", "'pay-a-production']"} {
-		s.putKey(403, both, "pay-a", "'role':'admin','namespaces':["+fields)
+	for _, fields := range []string{
+		"['pay-a-dev','pay-a-production']", "['pay-a-production']", "['pay-a-dev'],'reads':['common-eu']", "['pay-a-dev'],'reads':['ops']",
+	} {
+		s.putKey(403, both, "pay-a", "'role':'admin','namespaces':"+fields)
 	}
 	grant(200, both, "pay-devs", "'role':'reader','namespaces':['pay-*-dev']") // which the session inherits too
 
@@ -421,8 +423,10 @@ func TestManagerAndSSONames(t *testing.T) {
 	t.Parallel()
 	user, _ := loginResult{Name: "pay-ana", Issuer: "acme", Subject: "1"}.userKey(nil, hashKey("session"), nil, time.Now())
 	ring := newTestRing(append(configKeys(keyConfig{Key: "secret", Name: "lead", Role: "manager", Namespaces: []string{"pay-*"}}), *user))
-	posing := &apiKey{Name: "pay-new", keyPolicy: keyPolicy{Role: "app", Principal: "pay-ana", Namespaces: patterns{"pay-api"}}}
-	if err := ring.checkKeyChange(ring.lookup("secret").caller, nil, posing); !errors.Is(err, errForbidden) {
-		t.Errorf("got %v, want a refusal", err)
+	posing := &apiKey{keyPolicy: keyPolicy{Role: "app", Principal: "pay-ana", Namespaces: patterns{"pay-api"}}}
+	for _, posing.Name = range []string{"pay-new", "pay-ana"} {
+		if err := ring.checkKeyChange(ring.lookup("secret").caller, nil, posing); !errors.Is(err, errForbidden) {
+			t.Errorf("%s: got %v, want a refusal", posing.Name, err)
+		}
 	}
 }

@@ -47,7 +47,8 @@ func (v *view) checkTeamEntries(own teamBook, book addressBook, changes []change
 		switch {
 		case own.owns(ch.Key):
 		case decidesRecipients(ch.Key):
-			return errForbidden.quotef("that sharing rule is outside %s; ask its manager or an unrestricted admin to change %s", own.team, truncate(ch.Key, 200))
+			return errForbidden.quotef("that sharing rule is outside %s; ask its manager or an unrestricted admin to change %s",
+				own.team, truncate(ch.Key, 200))
 		default:
 			return own.nameError(ch.Key)
 		}
