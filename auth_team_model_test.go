@@ -363,7 +363,7 @@ func (m *teamModel) whyForbidden(who *teamActor, events []event) (why string) {
 	return why
 }
 
-// whyExtended returns how an API key's next policy, whoever sets it, extends what a manager may hold, or "".
+// whyExtended returns how an API key's next policy extends what a manager may hold, or "".
 func (m *teamModel) whyExtended(name string, next keyPolicy) string {
 	old := m.keys[name]
 	isNewApp := next.Role == "app" && next.Issuer == "" && (old.Role != "app" || old.Principal != next.Principal)
@@ -617,7 +617,7 @@ func (m *teamModel) keyWrite(w teamWrite, g modelManager, name string) teamWrite
 	case n == 3:
 		k.Role, k.Namespaces = "manager", patterns{pickOne(m.rand, "pay-ops-*-dev", "pay-ops-*", "pay-api-*", "shop-*")}
 	case n == 4:
-		k.Principal = fmt.Sprint("stranger", m.revision)
+		k.Principal = fmt.Sprint("outsider", m.revision)
 	case n > 7:
 		k.Principal = pickMostly(m.rand, teamNames, g.isTeamName)
 	}
