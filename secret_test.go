@@ -967,6 +967,8 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"SECRET=arn:aws:secretsmanager:eu:1:secret:db", "TOKEN=ssh-ed25519 AAAAC3", "TOKEN=age1qqq",
 		"JWT_SECRET=-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----\n",
 		"JWT_SECRET=-----BEGIN CERTIFICATE-----\nMIIB",
+		"crt=-----BEGIN CERTIFICATE-----\nTlgbU4Jg0EbPwQIw==\n-----END CERTIFICATE-----",
+		`tls={"crt":"-----BEGIN CERTIFICATE-----\nTlgbU4Jg0EbPwQI=\n-----END CERTIFICATE-----\n"}`,
 		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
 
 	// A sentence in any script is a text for users if it has two of three signs: the word for a

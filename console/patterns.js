@@ -146,6 +146,8 @@ export const otherValue = [
   /^([a-z][a-z0-9+.:-]*:\/\/|arn:)/,
   // A public key.
   /^(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY))/,
+  // What follows the first = of base64 padding, which looks like an assignment.
+  /^=$|^=?(\\r)?\\n-----END/,
   // A field's value that was not parsed.
   /^[\[{|>&@-]$/,
   // An English text for users, even if it is not a well-formed sentence.
