@@ -501,10 +501,11 @@ func (m *teamModel) step() {
 	}
 }
 
-// pickNeeded returns an index below n. It prefers those whose name starts an outcome that is still missing.
+// pickNeeded returns an index below n. It prefers those whose name starts an outcome that is still missing, but
+// starves none: a manager's outcome may need the admin to add the first rule.
 func (m *teamModel) pickNeeded(n int, name func(int) string) int {
 	order := m.rand.Perm(n)
-	for _, i := range order[:n/3+1] {
+	for _, i := range order[:m.rand.IntN(n/2+2)] {
 		for outcome := range m.missing {
 			if strings.HasPrefix(outcome, name(i)+" ") {
 				return i
@@ -568,6 +569,9 @@ func (m *teamModel) newWrite(who *teamActor, route, name, publicKey string) team
 	option := ""
 	if strings.Contains(route, "/config/") || route == batchRoute {
 		option = pickOne(m.rand, "", "", "", "revert=30d", "now", "propose", "propose")
+	}
+	if who.grants == nil && ns == namesNamespace && option == "revert=30d" { // it could prevent the first rule forever
+		option = ""
 	}
 	api, raft := m.n.ports()
 	fill := strings.NewReplacer("{ns}", ns, "{key...}", key, "{value}", publicKey, "{name}", name, "{id}", id,
@@ -668,7 +672,10 @@ func (m *teamModel) sharingWrite(w teamWrite, g modelManager, name, publicKey st
 	if m.rand.IntN(6) == 0 && m.whyForbidden(w.who, w.events) == "" { // so that nothing else refuses it
 		option = pickOne(m.rand, "revert=30d", "revert=30d", "now", "now", "propose")
 	}
-	// Only one of a public key's names is valid in a rule, and a pending revert can prevent the first rule.
+	if w.who.grants == nil && option == "revert=30d" { // as in newWrite
+		option = ""
+	}
+	// Only one of a public key's names is valid in a rule, and the first rule has conditions of its own.
 	if option != "" || len(m.namesOf(publicKey)) > 1 || !m.book.hasRule() {
 		w.events = nil
 	}
