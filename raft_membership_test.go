@@ -687,6 +687,7 @@ func (c *cluster) loseAllButBackups(names ...string) {
 // followRestoreAdvice does what a node that waits beside its daily backup advises, in another directory.
 func (n *node) followRestoreAdvice(t *testing.T) {
 	t.Helper()
+	n.waitForStatus(t, http.StatusServiceUnavailable, " -restore ") // its peers may know of its data sooner
 	_, st, _ := n.status()
 	command := found(st.Reason, `run ".*? (-config .* -restore .*?)"`)
 	if command == nil {
