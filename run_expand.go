@@ -144,7 +144,7 @@ func (ls layers) expandEnv(o *output) error {
 		return err
 	}
 	o.notes = append(o.notes, m.notes...)
-	o.substitutions = m.substitutions
+	o.addSubstitutions(m)
 	o.expandedSecrets = m.secretStrings()
 	o.limited = map[string]bool{}
 	for name, v := range m.values {

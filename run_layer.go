@@ -323,14 +323,8 @@ func (ls layers) describeChange(earlier layers, namespaces references) string {
 			changed = append(changed, fmt.Sprintf("%s@%d", ref, ls[i].revision()))
 		}
 	}
-	before, after := earlier.output(), ls.output()
-	var keys []string
-	for i := range after.files {
-		keys = append(keys, changedNames(before.files[i], after.files[i])...)
-	}
-	slices.Sort(keys)
+	variables, keys := ls.output().changesSince(earlier.output())
 	both := slices.Concat(ls, earlier)
-	variables := changedNames(before.env, after.env)
 	if ls[0].delivery.dotnet {
 		variables = both.publicNames(variables)
 	}
@@ -356,20 +350,30 @@ func (limits *layerLimits) add(text string) error {
 	if !ok || !validNamespace(ns) {
 		return errors.New("expected a namespace and names, such as 'shop-texts=HOURS,TEXT_*'")
 	}
+	if strings.Contains(names, "=") {
+		return errors.New("repeat -allow for each namespace")
+	}
+	list, err := parseNames(names)
+	if err != nil {
+		return err
+	}
 	if *limits == nil {
 		*limits = layerLimits{}
 	}
-	for name := range strings.SplitSeq(names, ",") {
-		name = strings.TrimSpace(name)
-		if strings.Contains(name, "=") {
-			return errors.New("repeat -allow for each namespace")
-		}
-		if len(name) > maxKeyBytes || !allowedName.MatchString(strings.Replace(name, "*", "_", 1)) {
-			return fmt.Errorf("%q is not a name, or a pattern with one wildcard such as TEXT_*", truncate(name, 100))
-		}
-		(*limits)[ns] = append((*limits)[ns], name)
-	}
+	(*limits)[ns] = append((*limits)[ns], list...)
 	return nil
+}
+
+// parseNames parses comma-separated names of settings, each with at most one wildcard.
+func parseNames(list string) (names []string, err error) {
+	for name := range strings.SplitSeq(list, ",") {
+		name = strings.TrimSpace(name)
+		if len(name) > maxKeyBytes || !allowedName.MatchString(strings.Replace(name, "*", "_", 1)) {
+			return nil, fmt.Errorf("%q is not a name, or a pattern with one wildcard such as TEXT_*", truncate(name, 100))
+		}
+		names = append(names, name)
+	}
+	return names, nil
 }
 
 // check rejects a limit that applies to no layer, because a typo would leave the layer unlimited.

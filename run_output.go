@@ -115,6 +115,7 @@ type output struct {
 
 	limited         map[string]bool // the variables that hold text from a layer under -allow
 	substitutions   []substitution  // made for references
+	takeInSecrets   []string        // the names of the values that are secret and have such a substitution
 	expandedSecrets []string        // if references were resolved, the strings that are or take in a secret
 }
 
@@ -168,7 +169,7 @@ func (ls layers) outputWith(resolvesVariables bool) output {
 			values, o.err = m.typedValues()
 		}
 		o.notes = slices.Concat(o.notes, m.notes, m.unreadKeyNotes(path))
-		o.substitutions = append(o.substitutions, m.substitutions...)
+		o.addSubstitutions(m)
 		return values
 	}
 	for i, f := range d.files {
@@ -193,6 +194,26 @@ func (ls layers) outputWith(resolvesVariables bool) output {
 		}
 	}
 	return o
+}
+
+// addSubstitutions records the references that have been replaced in m.
+func (o *output) addSubstitutions(m *merger) {
+	o.substitutions = append(o.substitutions, m.substitutions...)
+	for _, s := range m.substitutions {
+		if m.values[s.target].isSecret {
+			o.takeInSecrets = append(o.takeInSecrets, s.target)
+		}
+	}
+}
+
+// changesSince returns what differs from an earlier output: variables, including those of a .env file, and
+// the keys of other files.
+func (o output) changesSince(earlier output) (variables, keys []string) {
+	for i := range o.files {
+		keys = append(keys, changedNames(earlier.files[i], o.files[i])...)
+	}
+	slices.Sort(keys)
+	return changedNames(earlier.env, o.env), keys
 }
 
 // sameOutput reports whether the application receives the same from both.
