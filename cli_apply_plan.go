@@ -201,7 +201,7 @@ func (p *plan) resolveSecrets() error {
 	for key, v := range p.existing {
 		stored.entries[key] = entry{Key: key, Value: v.Value}
 	}
-	predecessor := predecessors(stored)
+	predecessor := predecessors(stored.entries)
 	for _, key := range slices.Sorted(maps.Keys(p.desired)) {
 		value, old := p.desired[key].Value, p.existing[key]
 		isSecret := isEncrypted(old.Value)

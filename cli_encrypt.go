@@ -20,7 +20,8 @@ import (
 // A secretSelection is the value of the -secret flag.
 type secretSelection struct {
 	enabled bool
-	names   []string // empty means all settings
+	names   []string     // empty means all settings
+	expires expiryChoice // for those
 
 	isUnavailable bool // -secret cannot select the values, which come from arguments or an editor
 }
@@ -37,11 +38,20 @@ func (s *secretSelection) add(list string) error {
 	}
 	selectsAll := s.enabled && s.names == nil
 	if selectsAll || list == "true" {
-		*s = secretSelection{enabled: true}
+		s.names = nil
 	} else {
-		*s = secretSelection{enabled: true, names: append(s.names, names...)}
+		s.names = append(s.names, names...)
 	}
+	s.enabled = true
 	return nil
+}
+
+// expiryOf returns what -expires asks for a setting, or nil.
+func (s secretSelection) expiryOf(name string) expiryChoice {
+	if !s.has(name) || name == recipientsKey {
+		return nil
+	}
+	return s.expires
 }
 
 // An encryptedFile is a file on its way into a namespace.
@@ -75,7 +85,7 @@ func newEncryptedFile(current namespaceData, values, types, keys map[string]stri
 	for key, e := range current.entries {
 		file.exposed.add(key, e.Value)
 	}
-	predecessor := predecessors(current)
+	predecessor := predecessors(current.entries)
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		key := cmp.Or(keys[name], name)
 		e := predecessor(key)
@@ -91,25 +101,6 @@ func newEncryptedFile(current namespaceData, values, types, keys map[string]stri
 		}
 	}
 	return file
-}
-
-// predecessors returns a function that finds the entry whose place a key takes: its own or, for a new
-// key, a secret with the same variable name, also in .NET's spelling. Both probably hold the same
-// credential, so the new one must be encrypted too. The entry is zero if there is none.
-func predecessors(current namespaceData) func(key string) entry {
-	var secrets keyIndex
-	for key, e := range current.entries {
-		if isEncrypted(e.Value) {
-			secrets.add(key)
-		}
-	}
-	return func(key string) entry {
-		e, exists := current.entries[key]
-		if found := secrets.spellings(key); !exists && found != nil {
-			return current.entries[cmp.Or(secrets.owner(envName(key)), found[0])]
-		}
-		return e
-	}
 }
 
 // encryptFlatFile encrypts the selected settings of a file and those that are already secrets in the
@@ -211,6 +202,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if err != nil {
 		return nil, err
 	}
+	expiryOf := selected.expiryOf // not for the accepted ones
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
@@ -219,6 +211,11 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 	if err != nil {
 		return nil, err
 	}
+	redated, err := file.redatedSecrets(replacements, expiryOf)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(plaintexts, redated)
 	maps.Copy(plaintexts, file.retypedSecrets(replacements))
 
 	oldList := file.existing[recipientsKey]
@@ -230,6 +227,7 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		warnRecipientChange(ns, oldList, list)
 	}
 	if len(plaintexts) == 0 {
+		file.printExpiries(replacements, expiryOf)
 		return replacements, nil
 	}
 
@@ -251,12 +249,13 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 			return nil, err
 		}
 	}
-	encrypted, err := recipients.encryptAll(plaintexts, file.labels(recipients, plaintexts, asParsed))
+	encrypted, err := recipients.encryptAll(plaintexts, file.labels(recipients, plaintexts, asParsed, expiryOf))
 	if err != nil {
 		return nil, err
 	}
 	maps.Copy(replacements, encrypted)
 	warnf("%s: %s", recipients, joinKeys(slices.Sorted(maps.Keys(plaintexts))))
+	file.printExpiries(replacements, expiryOf)
 	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
 }
 
@@ -358,14 +357,18 @@ func (f encryptedFile) retypedSecrets(unchanged map[string]string) map[string]st
 }
 
 // labels returns the labels of new secrets. asParsed is the result of restoreAsWritten.
-func (f encryptedFile) labels(to recipientSet, plaintexts, asParsed map[string]string) map[string]label {
+func (f encryptedFile) labels(to recipientSet, plaintexts, asParsed map[string]string, expiryOf func(string) expiryChoice) map[string]label {
 	labels := map[string]label{}
 	for name, typ := range f.plaintextTypes(plaintexts) {
-		l := label{setAt: time.Now()}
 		value, ok := plaintexts[name]
-		replacesSecret := ok && isEncrypted(f.existing[name])
-		if replacesSecret && secretEquals(f.existing[name], value) {
-			l = readLabel(f.existing[name]).reencrypted(to.ns, to.publicKeys()) // only its type or namespace changes
+		if !ok {
+			continue
+		}
+		old := f.existing[name]
+		l := newLabel(old, value, time.Now(), expiryOf(name))
+		if isEncrypted(old) && secretEquals(old, value) { // only its type, date or namespace changes
+			l = readLabel(old).reencrypted(to.ns, to.publicKeys())
+			l.expiry = l.chosenExpiry(expiryOf(name), time.Now())
 		}
 		l.typ = typ
 		if !l.mustRotate {

@@ -121,7 +121,16 @@ func (s *server) serveStarting(c *request) error {
 
 // serveMetrics serves /metrics in the Prometheus text format, whether or not the node is ready.
 func (s *server) serveMetrics(c *request) error {
-	total, err := inView(s.store, (*view).totals)
+	var total storeTotals
+	expiring := 0
+	err := s.store.view(func(v *view) error {
+		now := wallClock()
+		for n := range v.allNamespaces("", "") { // once, because decoding them is most of the work
+			total.add(n)
+			expiring += s.expiries.countDue(v, n, now)
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
@@ -163,6 +172,7 @@ func (s *server) serveMetrics(c *request) error {
 	}
 
 	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
+	gauge("expiring_values", float64(expiring))
 	paused, failed, down := countTroubles(s.rollouts.troubledVerdicts())
 	gauge(`rollouts{state="paused"}`, float64(paused))
 	gauge(`rollouts{state="failed"}`, float64(failed))

@@ -115,7 +115,7 @@ func isIn(file string, families ...string) bool { return slices.Contains(familie
 
 // isShared reports whether a file serves both the server and the client side.
 func isShared(file string) bool {
-	handlesSecrets := slices.Contains([]string{"secret.go", "secret_recipients.go", "secret_password.go"}, file)
+	handlesSecrets := slices.Contains([]string{"secret.go", "secret_expiry.go", "secret_recipients.go", "secret_password.go"}, file)
 	return handlesSecrets || isIn(file, "api", "config", "format", "os", "util")
 }
 

@@ -112,13 +112,14 @@ type secretsPage struct {
 	examined int // entries
 }
 
-// addNamespace adds the secrets of ns, and notes its plaintext passwords. It reports whether the page
-// has room for more.
+// addNamespace adds the secrets of ns, and notes its plaintext passwords and certificates. It reports
+// whether the page has room for more.
 func (p *secretsPage) addNamespace(ns string) bool {
 	fromKey, isResumed := strings.CutPrefix(p.from, ns+"/")
 	isListed := map[string]bool{}
 	if !isResumed {
 		fromKey = ""
+		p.noteCertificates(ns)
 		for _, item := range p.v.plaintextSecrets(ns, p.s.endedSecrets.revisions(p.v, ns)) {
 			p.extras.Plaintext = append(p.extras.Plaintext, item)
 			isListed[item.Key] = true
@@ -149,8 +150,9 @@ func (p *secretsPage) addNamespace(ns string) bool {
 func (p *secretsPage) statusOf(r *record, intended audience) secretStatus {
 	l := readLabel(r.entry().Value)
 	l.mustRotate = l.mustRotate || p.s.exposures.wasExposed(p.v, intended.ns, r, l, intended.wanted)
-	item := secretStatus{Namespace: intended.ns, Key: r.name(), Revision: r.rev}
+	item := secretStatus{Namespace: intended.ns, Key: r.name(), Revision: r.rev, ExpiresAt: l.expiry.timestamp()}
 	item.Access, item.Findings = intended.check(l)
+	item.Findings = append(item.Findings, l.expiry.findings(wallClock())...)
 	if !l.setAt.IsZero() {
 		item.SetAt = new(formatTime(l.setAt.UnixNano()))
 	}
@@ -270,11 +272,12 @@ func (c *request) describeProposedSecrets(v *view, ns string, changes []change, 
 
 	intended := c.audienceAfter(v, ns, changes)
 	for _, origin := range proposed {
-		secret := proposedSecret{Key: origin.key}
+		secret := proposedSecret{Key: origin.key, ExpiresAt: origin.label.expiry.timestamp()}
 		secret.Findings = slices.Concat(
 			origin.checkAge(stored),
 			origin.checkReuse(stored, proposed),
 			origin.checkAccess(intended),
+			origin.label.expiry.findings(wallClock()),
 			c.skippedRules(ns, origin.key, rules),
 		)
 		if !origin.label.setAt.IsZero() {

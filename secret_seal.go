@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 )
 
 // entryChange returns the body of a request that sets a single key.
@@ -25,7 +26,7 @@ func (c *request) entryChange() (change, error) {
 	if err != nil || !c.query.Has("seal") {
 		return ch, err
 	}
-	secrets, _, err := c.encryptValues(map[string]typedValue{c.key: {*ch.Value, ch.Type}}, "")
+	secrets, err := c.encryptSelection(map[string]typedValue{c.key: {*ch.Value, ch.Type}}, "")
 	if err != nil {
 		return ch, err
 	}
@@ -57,13 +58,19 @@ func (c *request) sealBatch(batch batchWrite) (batchWrite, error) {
 	if list.Seal {
 		return batch, errSealsRecipients
 	}
-	plaintexts := map[string]typedValue{}
+	plaintexts, choices := map[string]typedValue{}, map[string]expiryChoice{}
 	for key, ch := range batch.Changes {
 		if ch.Seal {
 			plaintexts[key] = typedValue{*ch.Value, ch.Type}
 		}
+		if ch.Expires != nil {
+			var err error
+			if choices[key], err = parseExpiresParam(*ch.Expires); err != nil {
+				return batch, asProblem(err).inField(key)
+			}
+		}
 	}
-	secrets, listRevision, err := c.encryptValues(plaintexts, *cmp.Or(list.Value, new("")))
+	secrets, listRevision, err := c.encryptValues(plaintexts, choices, *cmp.Or(list.Value, new("")))
 	if err != nil {
 		return batch, err
 	}
@@ -109,7 +116,7 @@ func (c *request) flatFile() (importFile, error) {
 		}
 		plaintexts[name] = typedValue{value, types[name]}
 	}
-	secrets, _, err := c.encryptValues(plaintexts, values[recipientsKey])
+	secrets, err := c.encryptSelection(plaintexts, values[recipientsKey])
 	if err != nil || len(secrets) == 0 {
 		return f, err
 	}
@@ -159,7 +166,7 @@ func (c *request) document() (parsedFile, error) {
 
 	plaintexts := maps.Clone(f.values)
 	maps.DeleteFunc(plaintexts, func(key string, v typedValue) bool { return !isSelected(key) || v.Value == redactedValue })
-	secrets, _, err := c.encryptValues(plaintexts, f.values[recipientsKey].Value)
+	secrets, err := c.encryptSelection(plaintexts, f.values[recipientsKey].Value)
 	for key, secret := range secrets {
 		f.values[key] = typedValue{secret, "string"}
 	}
@@ -183,6 +190,7 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	maps.Copy(query, c.query)
 	query.Del("seal")
 	query.Del("key")
+	query.Del("expires")
 	switch {
 	case isBatch:
 		var batch batchWrite
@@ -218,17 +226,56 @@ func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
 	return w, err
 }
 
+var errExpiresWithoutSeal = errBadRequest.errorf("expires gives a new secret a date; add seal, or use revert to end a setting")
+
+// parseExpiresParam parses ?expires, or that field of a batch.
+func parseExpiresParam(text string) (expiryChoice, error) {
+	if text == "never" {
+		return fixedExpiry(time.Time{}), nil
+	}
+	if seconds := parseAPIDuration(text); 0 < seconds && seconds <= maxDurationSeconds {
+		return durationExpiry(seconds), nil
+	}
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil || !at.After(wallClock()) || !isFourDigitYear(at) {
+		return nil, errBadRequest.quotef("expires must be never, a duration such as 90d, or a future time in RFC 3339, not %q",
+			truncate(text, 40))
+	}
+	return fixedExpiry(at), nil
+}
+
+// encryptSelection is encryptValues for the values that ?seal selects, to which ?expires applies.
+func (c *request) encryptSelection(values map[string]typedValue, list string) (secrets map[string]string, err error) {
+	choices := map[string]expiryChoice{}
+	if c.query.Has("expires") {
+		choice, err := parseExpiresParam(c.query.Get("expires"))
+		if err != nil {
+			return nil, err
+		}
+		for name := range values {
+			choices[name] = choice
+		}
+		if delete(choices, recipientsKey); len(choices) == 0 {
+			return nil, errBadRequest.errorf("expires has no effect, because the request has no value to encrypt; send the value")
+		}
+	}
+	secrets, _, err = c.encryptValues(values, choices, list)
+	return secrets, err
+}
+
 // maxKeyExchanges limits the values that one request encrypts times their recipients. Each pair
 // takes about 0.1 ms, during which a large document keeps others waiting; see documentGate.
 const maxKeyExchanges = 30_000
 
 // encryptValues returns the secrets for values, other than AGE_RECIPIENTS. A value that is already
-// encrypted stays as it is.
+// encrypted stays as it is. choices holds the expiries that the request asks for.
 //
 // Sharing rules take precedence over any list. Otherwise list is the AGE_RECIPIENTS that the same
 // write sets. If it is empty, the stored list applies, and listRevision is its revision, or 0 if
 // there is none. Without one, "always" applies, and the result includes it as AGE_RECIPIENTS.
-func (c *request) encryptValues(values map[string]typedValue, list string) (secrets map[string]string, listRevision *uint64, err error) {
+func (c *request) encryptValues(values map[string]typedValue, choices map[string]expiryChoice, list string) (
+	secrets map[string]string, listRevision *uint64, err error,
+) {
 	delete(values, recipientsKey)
 	if _, ok := values[""]; ok {
 		return nil, nil, checkKey("")
@@ -245,17 +292,19 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 			return nil, nil, err
 		}
 	}
+	if err := checkSealable(values, choices); err != nil {
+		return nil, nil, err
+	}
 	var names []string
-	for name, v := range values {
-		if v.Value == redactedValue {
-			return nil, nil, placeholderProblem(name)
-		}
+	for name := range values {
 		names = append(names, variableNames(name)...)
 	}
-	exposed := exposedValues{}
+	exposed, replaced := exposedValues{}, map[string]entry{}
 	err = c.s.store.view(func(v *view) error {
 		for r := range v.entriesByVariable(c.ns, names) {
-			v.addExposed(exposed, r.entry())
+			e := r.entry()
+			v.addExposed(exposed, e)
+			replaced[e.Key] = *e
 		}
 		switch current := c.s.recipientsOf(v, c.ns); {
 		case current.Managed:
@@ -292,6 +341,7 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 		return nil, nil, &problem{kind: errConflict, code: codeNoRecipients, detail: fmt.Sprintf(
 			`namespace %s has no recipients; add one with "confman share -always %[1]s NAME age1..."`, c.ns)}
 	}
+	predecessor := predecessors(replaced)
 	for name, v := range values {
 		secrets[name] = v.Value
 		if isEncrypted(v.Value) {
@@ -301,13 +351,27 @@ func (c *request) encryptValues(values map[string]typedValue, list string) (secr
 			return nil, nil, err
 		}
 		setAt := c.s.node.clock.holdBack(wallClock()) // findExposure compares it with timestamps
-		l := label{ns: c.ns, typ: v.Type, setAt: setAt, mustRotate: exposed.has(name, v.Value)}
+		l := newLabel(predecessor(name).Value, v.Value, setAt, choices[name])
+		l.ns, l.typ, l.mustRotate = c.ns, v.Type, exposed.has(name, v.Value)
 		secrets[name], err = encryptWithLabel(recipients, l, v.Value)
 		if err != nil {
 			return nil, nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
 		}
 	}
 	return secrets, listRevision, nil
+}
+
+// checkSealable refuses a placeholder, and an expiry for a value whose label is already written.
+func checkSealable(values map[string]typedValue, choices map[string]expiryChoice) error {
+	for name, v := range values {
+		if v.Value == redactedValue {
+			return placeholderProblem(name)
+		}
+		if choices[name] != nil && isEncrypted(v.Value) {
+			return errBadRequest.quotef("%s is already encrypted, so expires cannot give it a date; send its plaintext", truncate(name, 100))
+		}
+	}
+	return nil
 }
 
 // addExposed adds the plaintext of a stored entry to x. A node cannot decrypt a secret that is marked for

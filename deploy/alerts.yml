@@ -128,6 +128,12 @@ groups:
         annotations:
           summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
+      - alert: ConfmanValueExpires
+        expr: max by (job) (confman_expiring_values) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Secrets or certificates in {{ $labels.job }} that expire soon, or have expired: {{ $value }}."
+          description: "Find them with confman secrets. Renew them, or repair the job that should have."
       - alert: ConfmanExpiredApiKeyInUse
         expr: sum by (job) (increase(confman_expired_api_key_requests_total[10m])) > 0
         labels: {severity: warning}
