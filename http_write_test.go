@@ -345,7 +345,7 @@ func TestWorkEndsWithRequest(t *testing.T) {
 	cancel()
 	for name, work := range map[string]func(*request) error{
 		"seal": func(c *request) error {
-			_, _, err := c.encryptValues(map[string]typedValue{"a": {"1", "string"}}, newIdentity(t).Recipient().String())
+			_, _, err := c.encryptValues(map[string]typedValue{"a": {"1", "string"}}, nil, newIdentity(t).Recipient().String())
 			return err
 		},
 		"scan": func(c *request) error {

@@ -193,7 +193,7 @@ func TestExpandReasons(t *testing.T) {
 	client := clientWithFiles("conf=conf")
 	r := reloader{started: expandingLayers(client, "U = ${A:-0}; conf = c | A = 1; B = 2")}
 	current := expandingLayers(client, "U = ${B:-0}; conf = c | A = 1; B = 2")
-	r.findStaleVariables(current, new(noticeQueue))
+	r.noteReload(current, new(noticeQueue))
 	if !strings.HasSuffix(r.stale[0], ": U") || r.stale[1] != "" {
 		t.Errorf("got the stale variables %q, want U in the first layer", r.stale)
 	}

@@ -70,6 +70,24 @@ tests:
               summary: "An API key of confman expires in 13d 0h 0m 0s."
               description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
 
+  # One node lags, and then the values are renewed.
+  - interval: 1m
+    input_series:
+      - series: 'confman_expiring_values{job="confman", instance="node1"}'
+        values: 0x4 2x4 0x4
+      - series: 'confman_expiring_values{job="confman", instance="node2"}'
+        values: 0x4 1x4 0x4
+    alert_rule_test:
+      - {alertname: ConfmanValueExpires, eval_time: 3m}
+      - alertname: ConfmanValueExpires
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: confman, severity: warning}
+            exp_annotations:
+              summary: "Secrets or certificates in confman that expire soon, or have expired: 2."
+              description: "Find them with confman secrets. Renew them, or repair the job that should have."
+      - {alertname: ConfmanValueExpires, eval_time: 12m}
+
   # Time starts at 0, so this certificate has 15 days left, and 13 after two days.
   - interval: 1h
     input_series:
