@@ -131,7 +131,7 @@ func TestLiveSpellings(t *testing.T) {
 // liveScript notes its start and each SIGUSR1, with the values in its file. It cannot start with a value
 // "bad", but survives a reload of one.
 const liveScript = `look() { . ./app.env; echo "$1:$LEVEL:$PASSWORD" >>notes; }; trap 'look reload' USR1; ` +
-	`trap 'kill $!; exit 7' TERM; look start; rm -f up; grep -q bad app.env && eval "$ON_BAD" || : >up; while :; do sleep 600 & wait; done`
+	`trap 'rm -f up; kill $!; exit 7' TERM; look start; grep -q bad app.env && eval "$ON_BAD" || : >up; while :; do sleep 600 & wait; done`
 
 // newLiveShell stores a PASSWORD in ns, and a LEVEL in the layer NS-flags.
 func newLiveShell(t *testing.T, n *node, ns, onBad string) *shell {

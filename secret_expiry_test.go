@@ -308,8 +308,8 @@ func TestExpiryAlarm(t *testing.T) {
 	s.wantExit(0, "", "set public -f PLAIN="+filepath.Join(s.dir, "tls.pem"))
 	s.wantExit(0, certificate, "set shop -secret SET", "SET: expires at")
 	s.wantExit(0, string(document), "import shop - -format json -secret", "IMPORTED: expires at")
-	s.wantExit(0, "placeholder", "set shop -secret PLAIN")
-	s.wantExit(0, "", "copy public shop PLAIN -y", "PLAIN: expires at")
+	s.wantExit(0, "placeholder", "set copies -secret PLAIN")
+	s.wantExit(0, "", "copy public copies PLAIN -y", "PLAIN: expires at")
 	s.wantExit(0, certificate, "set shop -secret RETIRED -expires never")
 	wantGauge := func(want string) {
 		t.Helper()
@@ -318,15 +318,15 @@ func TestExpiryAlarm(t *testing.T) {
 		}
 	}
 	wantGauge("0")
-	s.mustRun("secrets")
+	s.wantExit(0, "", "secrets shop")
 
 	n.stop()
 	n.env = append(n.env, "TEST_CLOCK_OFFSET="+(85*oneDay).String())
 	n.start()
 	n.waitForStatus(t, http.StatusOK, "")
 	wantGauge("4")
-	if out := s.wantExit(1, "", "secrets shop -json"); strings.Count(out, `"code":"expires"`) != 3 {
-		t.Errorf("got %s, want three findings", out)
+	if out := s.wantExit(1, "", "secrets shop -json"); strings.Count(out, `"code":"expires"`) != 2 {
+		t.Errorf("got %s, want two findings", out)
 	}
 	s.wantExit(0, "", "secrets public", "PLAIN expires at")
 	s.wantExit(0, "", "run -once shop -- true")
