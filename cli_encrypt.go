@@ -244,6 +244,9 @@ func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile
 		}
 	}
 
+	if err := file.checkRedated(redated, recipients); err != nil {
+		return nil, err
+	}
 	for name := range plaintexts {
 		if err := c.addMarked(ctx, file.exposed, file.stored[name], recipients); err != nil {
 			return nil, err

@@ -80,6 +80,25 @@ func (f encryptedFile) redatedSecrets(unchanged map[string]string, expiryOf func
 	return plaintexts, nil
 }
 
+// checkRedated refuses a result of redatedSecrets if encrypting it again would change more than the dates.
+func (f encryptedFile) checkRedated(redated map[string]string, to recipientSet) error {
+	for _, name := range slices.Sorted(maps.Keys(redated)) {
+		if err := checkOnlyDateChanges(name, readLabel(f.existing[name]), to); err != nil {
+			return fmt.Errorf("nothing was changed: %w", err)
+		}
+	}
+	return nil
+}
+
+// checkOnlyDateChanges returns an error if a secret has other recipients than its namespace. It is for
+// "confman reseal" to ask whether they should gain or lose access.
+func checkOnlyDateChanges(name string, l label, to recipientSet) error {
+	if !l.exists() || l.isExactly(to.ns, to.publicKeys()) {
+		return nil
+	}
+	return fmt.Errorf(`a new date would also change who can decrypt %s; run "confman reseal %s" first`, name, to.ns)
+}
+
 // printExpiries reports the dates of the secrets that are new, or that -expires applies to.
 func (f encryptedFile) printExpiries(secrets map[string]string, expiryOf func(string) expiryChoice) {
 	notes := grouping{}

@@ -324,16 +324,16 @@ func TestUsageErrors(t *testing.T) {
 func TestSuggestions(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]string{
-		"gte web":             `"confman get"?`,
-		"GET web":             `"confman get"?`,
-		"rollback web 3":      `"confman undo"?`,
-		"restore x":           `"confman -restore"?`,
-		"frobnicate":          `"confman -h"`,
-		"log -sinc friday":    "-since?",
-		"rm web --force":      "-y?",
-		"set web A=1 -ttl 1h": "-revert?",
-		"key add ci -ttl 1h":  "-expires?",
-		"ls --force":          `"confman ls -h"`,
+		"gte web":            `"confman get"?`,
+		"GET web":            `"confman get"?`,
+		"rollback web 3":     `"confman undo"?`,
+		"restore x":          `"confman -restore"?`,
+		"frobnicate":         `"confman -h"`,
+		"log -sinc friday":   "-since?",
+		"rm web --force":     "-y?",
+		"rm web A -ttl 1h":   "-revert?",
+		"key add ci -ttl 1h": "-expires?",
+		"ls --force":         `"confman ls -h"`,
 	} {
 		if _, err := parseLine(strings.Fields(line)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("confman %s: %v; want %s", line, err, want)

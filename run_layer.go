@@ -323,8 +323,14 @@ func (ls layers) describeChange(earlier layers, namespaces references) string {
 			changed = append(changed, fmt.Sprintf("%s@%d", ref, ls[i].revision()))
 		}
 	}
-	variables, keys := ls.output().changesSince(earlier.output())
+	before, after := earlier.output(), ls.output()
+	var keys []string
+	for i := range after.files {
+		keys = append(keys, changedNames(before.files[i], after.files[i])...)
+	}
+	slices.Sort(keys)
 	both := slices.Concat(ls, earlier)
+	variables := changedNames(before.env, after.env)
 	if ls[0].delivery.dotnet {
 		variables = both.publicNames(variables)
 	}
@@ -342,7 +348,7 @@ func (limits *layerLimits) register(f *flag.FlagSet) {
 	f.Func("allow", "take only these names, and no secrets, from a layer: `NS=A,B_*`"+repeatableFlag, limits.add)
 }
 
-var allowedName = regexp.MustCompile(`^(?:[\w./-]|` + visibleNonASCII + `)+$`)
+var allowedName = regexp.MustCompile(`^(?:[\w./:-]|` + visibleNonASCII + `)+$`)
 
 // add parses one use of the flag.
 func (limits *layerLimits) add(text string) error {

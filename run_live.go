@@ -4,6 +4,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -37,61 +38,113 @@ func (l liveNames) match(name string) bool {
 	return slices.ContainsFunc(l, func(pattern string) bool { return matchWildcard(pattern, name) })
 }
 
-// split returns the settings in which the output of two sets of layers differs, by whether they are live.
-func (l liveNames) split(before, after layers) (live, others []string) {
-	a, b := before.output(), after.output()
-	both := slices.Concat(after, before)
-	variables, keys := b.changesSince(a)
-	var isLive func(name string) bool
-	if l != nil {
-		isLive = l.withFields(both)
-	} else {
-		isLive = liveByDefault(both, slices.Concat(a.takeInSecrets, b.takeInSecrets))
-	}
-	for _, name := range both.publicNames(append(variables, keys...)) {
-		if isLive(name) {
-			live = append(live, name)
-		} else {
-			others = append(others, name)
-		}
-	}
-	return live, others
+// A settingSource is a stored key that may supply a value of the output.
+type settingSource struct {
+	key   string
+	layer int
+
+	isSecret bool // and has no file of its own
+	isJSON   bool // so it supplies the names below its own too
 }
 
-// withFields is match, but the name of a JSON value also stands for its fields. Those have names of their
-// own with -env dotnet, or once another layer overrides one.
-func (l liveNames) withFields(ls layers) func(name string) bool {
-	var sections []string
-	for _, layer := range ls {
-		for key, v := range layer.Entries {
-			if v.Type == "json" && l.match(key) {
-				sections = append(sections, dotnetSection(key))
-			}
-		}
-	}
-	return func(name string) bool {
-		own := dotnetSection(name)
-		return l.match(name) || slices.ContainsFunc(sections, func(section string) bool { return strings.HasPrefix(own, section) })
-	}
+// A sourcedOutput is an output that can tell where its values come from.
+type sourcedOutput struct {
+	output
+	sources   map[string][]settingSource // by nestedName
+	isDerived map[string]bool            // by nestedName: it refers to a secret
 }
 
-// liveByDefault tells which settings are live without -live. Few applications log in again when they
-// reload, but a proxy does read the file of its private key. derived holds the names of the values that
-// refer to a secret.
-func liveByDefault(ls layers, derived []string) func(name string) bool {
-	d := ls[0].delivery
-	isSecret := map[string]bool{}
-	for _, name := range derived {
-		isSecret[nestedName(name)] = true
-	}
-	for _, l := range ls {
+func (ls layers) sourcedOutput() sourcedOutput {
+	o := sourcedOutput{ls.output(), map[string][]settingSource{}, map[string]bool{}}
+	for i, l := range ls {
 		for key, v := range l.Entries {
-			if isEncrypted(v.Value) && l.suppliesKey(key) && !d.hasOwnFile(key) {
-				isSecret[nestedName(key)] = true
+			if l.suppliesKey(key) {
+				source := settingSource{key, i, isEncrypted(v.Value) && !l.delivery.hasOwnFile(key), l.keys[key].Type == "json"}
+				o.sources[nestedName(key)] = append(o.sources[nestedName(key)], source)
 			}
 		}
 	}
-	return func(name string) bool { return d.hasOwnFile(name) || d.files != nil && !isSecret[nestedName(name)] }
+	for _, name := range o.takeInSecrets {
+		o.isDerived[nestedName(name)] = !ls[0].delivery.hasOwnFile(name)
+	}
+	return o
+}
+
+// sourcesOf returns the keys that spell a name, and the JSON values that may have it as a field. It omits
+// those that a later layer overrides for certain.
+func (o sourcedOutput) sourcesOf(name string) []settingSource {
+	id := dotnetID(name)
+	exact := o.sources[nestedName(name)]
+	found := slices.Clone(exact)
+	for parent := range keyAncestors(id) {
+		for _, s := range o.sources[nestedName(parent)] {
+			if s.isJSON {
+				found = append(found, s)
+			}
+		}
+	}
+	return slices.DeleteFunc(found, func(s settingSource) bool {
+		return slices.ContainsFunc(exact, func(later settingSource) bool {
+			isSameValue := later.key == s.key || s.isJSON && dotnetID(later.key) == id
+			return later.layer > s.layer && !later.isJSON && isSameValue
+		})
+	})
+}
+
+// A valueChange is a variable, a key of a file or a field of one that differs between two outputs.
+type valueChange struct {
+	sources []settingSource // before and after
+	isLive  bool
+}
+
+// compare returns the changes between the outputs of two sets of layers.
+func (l liveNames) compare(before, after layers) (changes []valueChange) {
+	a, b, d := before.sourcedOutput(), after.sourcedOutput(), after[0].delivery
+	names := changedNames(a.env, b.env)
+	for i, f := range d.files {
+		if f.isDocument() {
+			names = append(names, changedLeaves(a.files[i], b.files[i])...)
+		} else {
+			names = append(names, changedNames(a.files[i], b.files[i])...)
+		}
+	}
+	for _, name := range names {
+		ch := valueChange{sources: append(a.sourcesOf(name), b.sourcesOf(name)...)}
+		if l != nil {
+			ch.isLive = l.match(name) || slices.ContainsFunc(ch.sources, func(s settingSource) bool { return l.match(s.key) })
+		} else { // few applications log in again when they reload, but a proxy does read the file of its private key
+			isSecret := slices.ContainsFunc(ch.sources, func(s settingSource) bool { return s.isSecret })
+			isDerived := a.isDerived[nestedName(name)] || b.isDerived[nestedName(name)]
+			ch.isLive = d.files != nil && !isSecret && !isDerived
+		}
+		changes = append(changes, ch)
+	}
+	return changes
+}
+
+// changedLeaves is changedNames for the keys of a file, with the fields of a JSON value in its place. A
+// layer that overrides one field turns the others into keys, but leaves them as they are.
+func changedLeaves(before, after map[string]typedValue) []string {
+	keys := changedNames(before, after)
+	var errs []error
+	fieldsOf := func(all map[string]typedValue) map[string]string {
+		changed, fields := map[string]typedValue{}, map[string]string{}
+		for _, key := range keys {
+			if v, ok := all[key]; ok {
+				changed[key] = v
+			}
+		}
+		errs = append(errs, walkDotnet(changed, func(_, name string, n docNode) error {
+			fields[name] += fmt.Sprintf("%q", n.value()) // several fields can have one name
+			return nil
+		}))
+		return fields
+	}
+	fields := changedNames(fieldsOf(before), fieldsOf(after))
+	if errors.Join(errs...) != nil { // a file cannot hold such a value, so no application has it
+		return keys
+	}
+	return fields
 }
 
 // A reloader tracks what limits a child that takes changes without a restart: only some settings are
@@ -104,8 +157,9 @@ type reloader struct {
 	stale   []string  // by layer, a reason that names the variables that it lacks
 
 	// An application may refuse a reload and stay healthy, so a signal does not show that it can start.
-	beforeSignals layers     // what the last child that was signaled had started with, until a later start passes
-	suspects      [][]string // by layer; see findSuspects
+	beforeSignals  layers     // what the last child that was signaled had started with, until a later start passes
+	suspects       [][]string // by layer; see findSuspects
+	hasFailedStart bool       // the child was started with those
 }
 
 // noteStart records that a child starts with ls, and is given the startup time to get ready.
@@ -118,11 +172,13 @@ func (r *reloader) noteStart(ls layers, startup time.Duration) {
 // needsRestart reports whether next differs from what the child was started with in a setting that is not
 // live. It compares outputs, so a setting changes with those that it refers to.
 func (r *reloader) needsRestart(next layers) bool {
-	if r.started == nil {
+	switch {
+	case r.started == nil:
 		return false
+	case r.suspects != nil && r.hasFailedStart: // it may be unable to recover
+		return true
 	}
-	_, others := r.live.split(r.started, next)
-	return others != nil
+	return slices.ContainsFunc(r.live.compare(r.started, next), func(ch valueChange) bool { return !ch.isLive })
 }
 
 // hold returns how much longer the child may lack a handler for the signal.
@@ -176,32 +232,28 @@ func (r *reloader) notePass(current layers) {
 // suspectsReason precedes the names that findSuspects finds.
 const suspectsReason = "only signaled since its last good start: "
 
-// findSuspects records and returns the settings that have only been signaled, after the application has
-// failed with its last good ones.
-func (r *reloader) findSuspects(lastGood layers) (all []string) {
+// findSuspects records and returns the keys that have only been signaled, after the application has failed
+// with its last good settings.
+func (r *reloader) findSuspects(lastGood layers) []string {
 	if r.beforeSignals == nil {
 		return nil
 	}
-	if all, _ = r.live.split(r.beforeSignals, lastGood); all == nil {
-		return nil
+	byLayer := make([][]string, len(lastGood))
+	for _, ch := range r.live.compare(r.beforeSignals, lastGood) {
+		for _, s := range ch.sources {
+			if ch.isLive && r.beforeSignals[s.layer].Entries[s.key] != lastGood[s.layer].Entries[s.key] {
+				byLayer[s.layer] = append(byLayer[s.layer], s.key)
+			}
+		}
 	}
-	isSuspect := map[string]bool{}
-	for _, name := range all {
-		isSuspect[nestedName(name)] = true
+	for i, keys := range byLayer {
+		byLayer[i] = uniqueStrings(keys)
 	}
-	r.suspects = make([][]string, len(lastGood))
-	for i := range r.suspects {
-		own, others := r.live.split(r.beforeSignals[i].alone(), lastGood[i].alone())
-		r.suspects[i] = slices.DeleteFunc(append(own, others...), func(name string) bool {
-			return !isSuspect[nestedName(name)] && !slices.ContainsFunc(all, isFieldOf(name))
-		})
+	all := uniqueStrings(byLayer...)
+	if all != nil {
+		r.suspects, r.hasFailedStart = byLayer, r.started.sameOutput(lastGood)
 	}
 	return all
-}
-
-func isFieldOf(key string) func(name string) bool {
-	section := dotnetSection(key)
-	return func(name string) bool { return strings.HasPrefix(dotnetSection(name), section) }
 }
 
 // withSuspects adds the suspects to the reason of a failure, for the readers of one layer. With index -1,
@@ -212,7 +264,7 @@ func (r *reloader) withSuspects(reason string, index int) string {
 		switch ns := r.started[i].ns; {
 		case len(names) == 0:
 		case i == index || len(r.suspects) == 1:
-			parts = append(parts, shellJoin(names))
+			parts = slices.Insert(parts, 0, shellJoin(names))
 		default:
 			parts = append(parts, fmt.Sprintf(`the settings that "confman programs %s" names`, ns))
 		}

@@ -50,8 +50,16 @@ func TestLiveSettings(t *testing.T) {
 		{"k=key dotnet", "", `k = x; Db secret-json {"p":N}`, restart},
 		{"a.json", "", `Db secret-json {"p":N,"t":0} | Db/t = 5`, restart},
 		{"a.json", "", `Db secret-json {"p":0,"t":0} | Db/t = N`, signal},
+		{"a.json", "", `Db/p = x | Db secret-json {"p":N}`, restart},
+		{"appsettings.json", "", `Conns json [{"p":"x"}] | Conns:0:p secret N`, restart},
+		{"appsettings.json", "", `Conns json [{"p":"x","t":N}] | Conns:0:p secret x`, signal},
+		{"a.json k=key", "", "k secret x; k.password secret N", restart},
+		{"k=key dotnet", "", "k secret x; k:password secret N", restart},
 
 		// What counts is the output.
+		{"a.json", "", "P secret x | P = N", signal},
+		{"a.json", "", "db/p secret N | DB_P = x", restart},
+		{"P=p dotnet", "", "P secret N; Db/Url = x:${P}", restart},
 		{"a.json", "", "P secret x#N", signal},
 		{"a.json", "", "P secret N | P secret x", signal},
 		{"a.json expand", "", "HOST = N; URL secret ${HOST}", restart},
@@ -74,6 +82,11 @@ func TestLiveSettings(t *testing.T) {
 		{"a.json", "db", "db/host = N", restart},
 		{"a.json", "FLAG_*", "FLAGS = N", restart},
 		{"a.json", "Logging", `Logging json {"a":N,"b":0} | Logging/b = 1`, signal},
+		{"a.json", "Logging/a", `Logging json {"a":N,"b":0}`, signal},
+		{"a.json", "Logging/a", `Logging json {"a":N,"b":N}`, restart},
+		{"a.json", "Logging/a", `Logging json {"a":N,"b":{"N":{}}}`, restart},
+		{"a.json", "Db/p1", `Db json {"h":0,"p1":0,"p2":0} | Db/pN = 0`, signal},
+		{"a.json k=key", "k", "k secret x; k.password secret N", restart},
 		{"dotnet", "Logging", `Logging json {"a":N}`, signal},
 		{"dotnet", "Logging/a", `Logging json {"a":N,"b":0}`, signal},
 		{"dotnet", "Logging/b", `Logging json {"a":N,"b":0}`, restart},
@@ -116,9 +129,9 @@ func needsRestartFor(t *testing.T, flags, live, template string) bool {
 // TestLiveSpellings checks every spelling of -live against every spelling of a key, in each output.
 func TestLiveSpellings(t *testing.T) {
 	t.Parallel()
-	spellings := []string{"LOG_LEVEL", "log_level", "log/level", "log.level", "log-level", "Log__Level"}
+	spellings := []string{"LOG_LEVEL", "log_level", "log/level", "log.level", "log-level", "Log__Level", "Log:Level"}
 	for _, flags := range []string{"", "dotnet", "a.json", "a.env", "appsettings.json"} {
-		for _, key := range append(spellings, "Log:Level") {
+		for _, key := range spellings {
 			for _, live := range append(spellings, "LOG_*", "log/*", "Log__*", "*.level", "*__Level", "lo*el") {
 				if needsRestartFor(t, flags, live, key+" = N; other = x") || !needsRestartFor(t, flags, live, key+" = x; other = N") {
 					t.Errorf("with %q, -live %s does not match exactly %s", flags, live, key)
@@ -212,7 +225,7 @@ func TestLiveSuspects(t *testing.T) {
 	}
 }
 
-// TestSuspectsEndWithGoodStart checks that a start which passes clears the settings that were signaled.
+// TestSuspectsEndWithGoodStart checks that a signaled setting is suspect only until a start passes.
 func TestSuspectsEndWithGoodStart(t *testing.T) {
 	t.Parallel()
 	c, r := clientWithFiles("a.json"), new(reloader)
@@ -225,7 +238,13 @@ func TestSuspectsEndWithGoodStart(t *testing.T) {
 	if got := r.findSuspects(signaled); !slices.Equal(got, []string{"A"}) || !strings.HasSuffix(r.withSuspects("failed", -1), " A") {
 		t.Errorf("got %q and %q, want A", got, r.withSuspects("failed", -1))
 	}
+	if fixed := liveLayers(c, "A = 4; P secret 1"); !r.needsRestart(fixed) {
+		t.Error("the fix is only signaled to a process that has failed to start")
+	}
 	r.notePass(signaled)
+	if r.needsRestart(first) {
+		t.Error("a live setting restarts the process after it has recovered")
+	}
 	if reason, got := r.withSuspects("failed", 0), r.findSuspects(signaled); got != nil || reason != "failed" {
 		t.Errorf("after a good start: got %q and %q, want none", got, reason)
 	}

@@ -206,16 +206,6 @@ func (o *output) addSubstitutions(m *merger) {
 	}
 }
 
-// changesSince returns what differs from an earlier output: variables, including those of a .env file, and
-// the keys of other files.
-func (o output) changesSince(earlier output) (variables, keys []string) {
-	for i := range o.files {
-		keys = append(keys, changedNames(earlier.files[i], o.files[i])...)
-	}
-	slices.Sort(keys)
-	return changedNames(earlier.env, o.env), keys
-}
-
 // sameOutput reports whether the application receives the same from both.
 func (ls layers) sameOutput(other layers) bool {
 	a, b := ls.output(), other.output()
@@ -471,7 +461,7 @@ func (ls layers) publicNames(variables []string) []string {
 	for section, key := range secrets {
 		for i, name := range variables {
 			own := dotnetSection(name)
-			isField := strings.HasPrefix(own, section) && !isPlaintext[own]
+			isField := strings.HasPrefix(own, section) && !isPlaintext[own] && secrets[own] == ""
 			isWholeSecret := own == section || name == envName(key)
 			if isField || isWholeSecret {
 				names[i] = key

@@ -348,7 +348,11 @@ func BenchmarkExpiryScrape(b *testing.B) {
 				ns := fmt.Sprint("ns", i)
 				n.put(b, ns, recipientsKey, id.Recipient().String())
 				n.fillKeys(b, ns, keys-secrets, "a value of a usual length")
-				n.fillNamedKeys(b, ns+"?seal&expires=2200-01-01T00:00:00Z", secrets, "password", func(i int) string { return fmt.Sprint("S", i) })
+				secret, err := encryptWithLabel([]age.Recipient{id.Recipient()}, label{ns: ns, expiry: expiryAfter(time.Now(), 90*oneDay)}, "password")
+				if err != nil {
+					b.Fatal(err)
+				}
+				n.fillNamedKeys(b, ns, secrets, secret, func(i int) string { return fmt.Sprint("S", i) })
 			}
 			scrape := func() {
 				if resp := n.request(b, "GET", "/metrics", ""); !strings.Contains(string(resp.body), "\nconfman_expiring_values 0\n") {
