@@ -839,7 +839,7 @@ func TestRun(t *testing.T) {
 	}
 	svc.stop(7)
 
-	svc = s.startService("web", "-signal", "USR1", "--", "sh", "-c", noteScript)
+	svc = s.startService("web", "-signal", "USR1", "-live", "*", "--", "sh", "-c", noteScript)
 	svc.waitForNote("up")
 	c.nodes[0].put(t, "web", "LEVEL", "signalled")
 	svc.waitForNote("reloaded")
@@ -1138,7 +1138,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 
 	// A child that dies from the reload signal is rolled back too.
 	n.put(t, ns, "LEVEL", "4")
-	svc = s.startService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
+	svc = s.startService("-signal", "HUP", "-live", "*", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
 	svc.waitForNote("4")
 	n.put(t, ns, "LEVEL", "5")
 	eventually(t, waitTimeout, func() error {
