@@ -100,14 +100,15 @@ function skipOffer(ns, {checked, isForced, onchange}) {
     !isForced && h('label.inline', box, 'Skip the rollout'), effect, objections)
   return {
     element, box,
-    draw({groups, others}, {unreached = [], refusal = ''}, isUnknown) {
+    draw({groups, others, items}, {unreached = [], refusal = ''}, isUnknown) {
       const size = groups.reduce((total, {size}) => total + size, others.filter(restarts).length)
       const subject = size > 0 ? `Up to ${count(size, 'instance')}` : 'Any instances'
+      const isRestart = size > 0 && items.filter(restarts).length >= size && !items.some(({inPlace}) => inPlace)
       const isUrgent = groups.some(isInOutage) && !box.checked
       element.hidden = !groups.length && !isUnknown && !box.checked
       effect.classList.toggle('warning', box.checked || isUrgent)
       patch(effect, !isForced && !isUrgent && 'For an outage. ',
-        `${subject} will then restart ${size === 1 ? 'immediately' : 'together'}.`,
+        `${subject} will then ${isRestart ? 'restart' : 'get the change'} ${size === 1 ? 'immediately' : 'together'}.`,
         isUrgent && ' Otherwise the change may not reach the instances that fail.')
 
       const hadObjections = objections.hasChildNodes()
