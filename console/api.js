@@ -149,8 +149,8 @@ export const getEntries = async (ns, query, options) => !state.namespaces.has(ns
 /**
  * Returns the request that saves changes to ns as one revision. It is the only way to save
  * settings.
- * @param {[string, {value?: string, type?: string, seal?: boolean, delete?: boolean, restate?: boolean,
- *   ifRevision?: number}][]} changes
+ * @param {[string, {value?: string, type?: string, seal?: boolean, expires?: string, delete?: boolean,
+ *   restate?: boolean, ifRevision?: number}][]} changes
  */
 export const batchRequest = (ns, changes) =>
   ({method: 'POST', path: '/batch/' + ns, body: {changes: Object.fromEntries(changes)}})

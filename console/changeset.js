@@ -9,6 +9,7 @@ import {isSealed} from './services.js'
  * @property {string} value
  * @property {string} type           also of a secret
  * @property {boolean} [isSecret]    whether the node is to encrypt it
+ * @property {string} [expires]      as typed, for parseExpiry; it applies only with isSecret
  * @property {{ns: string, key: string, revision: number}} [temporary]  the temporary value that it was promoted from
  *
  * @typedef {object} Change  It is replaced, and never modified.

@@ -1,7 +1,7 @@
 import {button} from './components.js'
 import {mayBePassword} from './password.js'
-import {isSealed, isReencryption, typeOf} from './services.js'
-import {count, markInvisible, typeName} from './format.js'
+import {changesExpiry, isSealed, isReencryption, readLabel, typeOf} from './services.js'
+import {count, describeExpiry, markInvisible, typeName} from './format.js'
 import {h} from './dom.js'
 
 // edits returns a shortest edit script from list a to list b, as [op, item] pairs with op ' ', '-'
@@ -115,8 +115,11 @@ const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : 
  * isCompact, adjacent changed lines share an element.
  */
 export function diff(from, to, {isWhole = false, isCompact = false} = {}) {
-  // A writer can forge a label.
-  if (isReencryption(from?.value, to?.value)) return h('span.muted', 're-encrypted (unverified)')
+  if (isReencryption(from?.value, to?.value)) {
+    const what = !changesExpiry(from.value, to.value) ? 're-encrypted'
+      : 'same value, ' + describeExpiry(readLabel(to.value).expiresAt)
+    return h('span.muted', what + ' (unverified)') // a writer can forge a label
+  }
   let old = displayed(from), now = displayed(to)
   const [oldType, newType] = [from, to].map(entry => entry && typeOf(entry))
   const retyped = from && to && oldType !== newType &&

@@ -1,7 +1,8 @@
 // Saving change sets: the bar that lists them, their review, and resolving their conflicts.
 
 import {reviewBatch, lastChanges, describeChange} from './preview.js'
-import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
+import {secretSummary, expiryError, plannedExpiry, lacksRecipients, noRecipientsHelp} from './secrets.js'
+import {parseExpiry} from './time.js'
 import {typeError, validateKey} from './rules.js'
 import {renameCounterpart, loadReverts, revertOf} from './store.js'
 import {batchRequest, getEntry, getEntries, problem} from './api.js'
@@ -119,13 +120,14 @@ async function findTemporary(changes) {
 export async function reviewChanges(sets, plan = {}) {
   const {ns} = sets[0], changes = combine(sets), reviewed = sets.map(set => [...set.changes]), all = [...changes]
   for (const [key, {to}] of changes) {
-    const error = validateKey(key).error || to && typeError(to)
+    const error = validateKey(key).error || to && (typeError(to) || expiryError(to))
     if (error) throw problem({detail: `${key}: ${error}`})
   }
   const hasMovedOn = watchUser(), temporaryKeys = await findTemporary(all)
   if (hasMovedOn()) return
   const deletions = all.filter(([, {to, pair}]) => !to && !pair).length
-  const toBatch = ({value, type, isSecret = false}) => ({value, type, ...isSecret && {seal: true}})
+  const toBatch = ({value, type, isSecret = false, expires = ''}) =>
+    ({value, type, ...isSecret && {seal: true, ...expires && {expires: parseExpiry(expires)}}})
   return reviewBatch(ns, {
     ...plan,
     title: [`Review ${count(changes.size, 'change')} to `, mono(ns)],
@@ -139,7 +141,7 @@ export async function reviewChanges(sets, plan = {}) {
       // Along with secrets, the server stores the recipients that follow from the sharing rules.
       if (row.key === recipientsKey && !changes.has(row.key)) return null
       const to = changes.get(row.key)?.to
-      return to?.isSecret ? {...row, to: secretSummary(to.value, to.type)} : row
+      return to?.isSecret ? {...row, to: secretSummary(to.value, to.type, plannedExpiry(row))} : row
     },
     onStale: error => resolveConflicts(sets, plan, error),
     onCommit() { // the user may have typed on while the request was in flight
@@ -243,7 +245,7 @@ function showConflict(set, key, theirs, {event, onResolved, onCancel}) {
       side('Their change', theirs),
       pair && !to ? h('section', h('h3', 'Your change'), h('p', 'Renamed to ', mono(pair),
         !isSame(other.to, base) && ', with a new value'))
-        : side('Your change', isSecret ? secretSummary(to.value, to.type) : to),
+        : side('Your change', isSecret ? secretSummary(to.value, to.type, to.expires && 'expiry: ' + to.expires) : to),
       merged !== null && callout('success', 'The changes affect different lines and can be merged.'),
       h('p.hint', 'You review the result before anything is saved.'),
     ],

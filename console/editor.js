@@ -1,7 +1,8 @@
 // The form that edits one value. Its input is stored in the tab's change set with every keystroke.
 
 import {reviewDrafts, explainRejection} from './drafts.js'
-import {describeSecret} from './secrets.js'
+import {describeSecret, expiryError} from './secrets.js'
+import {parseExpiry} from './time.js'
 import {typeError, rangeError} from './rules.js'
 import {largeTextArea} from './textarea.js'
 import {formatJSON, restoreLineEndings} from './diff.js'
@@ -9,8 +10,8 @@ import {button, linkButton, callout, secretTools, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
 import {changesIn, pendingChange, isUnchanged} from './changeset.js'
 import {on, href} from './state.js'
-import {isSealed, typeOf, recipientsKey} from './services.js'
-import {byteSize, isBooleanText, markInvisible, mono, typeName} from './format.js'
+import {isSealed, readLabel, typeOf, recipientsKey, variableName} from './services.js'
+import {byteSize, describeExpiry, exactDuration, isBooleanText, markInvisible, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /** @typedef {{element: any, input: HTMLElement, value: string}} Control */
@@ -65,6 +66,22 @@ export const describeRules = rules => rules.map(({text, source}) =>
   h('p.hint.rule', 'Validation rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
 
 /**
+ * Describes the effect of a valid expiry. label is that of the current value, and canInherit is whether the
+ * server takes that for the predecessor of the new one.
+ * @type {(text: string, label: ReturnType<typeof readLabel>, canInherit: boolean) => string}
+ */
+function expiryHint(text, label, canInherit) {
+  const expires = parseExpiry(text)
+  if (expires === 'never') return 'It never expires, even if it is a certificate'
+  if (/^\d+[smhd]$/.test(expires)) return 'The duration counts from now, and the next value inherits it'
+  if (expires) return `It ${describeExpiry(expires)}. The next value does not inherit a fixed date`
+  if (!label?.expiresAt) return 'Optional. Confman warns before the date. A certificate’s date is detected'
+  return label.lifetime && canInherit
+    ? `If empty, the new value inherits the duration of ${exactDuration(label.lifetime)}, unless it is a certificate`
+    : 'The current date is not inherited. If empty, the new value never expires, unless it is a certificate'
+}
+
+/**
  * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here,
  * so its editor starts empty. So does one with prefersSecret, which preselects Secret. A new
  * setting starts with newType.
@@ -95,6 +112,13 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
       update()
     },
   })
+  const expires = h('input', {
+    value: typed?.expires ?? '', 'aria-label': 'Expires', oninput: update,
+    placeholder: `90 days, ${new Date().getFullYear() + 1}-12-31 or never`,
+    onkeydown(event) { if (isPlainEnter(event)) { event.preventDefault(); submit() } },
+  })
+  const expiryNote = h('p.hint', {role: 'status'})
+  const expiry = h('div.field', {id: 'expiry'}, h('label', h('span', 'Expires'), expires), expiryNote)
   const controlBox = h('div.stack'), note = h('p.hint', {role: 'status'}), rejection = h('div', {role: 'alert'})
   const format = button('Format', () => { control.value = formatJSON(control.value); update() }, {kind: 'small'})
   const asText = button('Edit as text', () => { drawControl(true); validate(); control.input.focus() },
@@ -133,9 +157,11 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     reviewButton.disabled = false // submit validates
   }
 
+  const expiryText = () => secret.checked ? expires.value.trim() : ''
+
   /** Returns the input as a change. @returns {import('./changeset.js').Change} */
   function toChange() {
-    const to = {value: control.value, type: type.value, isSecret: secret.checked}
+    const to = {value: control.value, type: type.value, isSecret: secret.checked, expires: expiryText()}
     const keepsOriginal = pair && original && to.isSecret && !to.value
     if (keepsOriginal) return {base, pair, to: {value: original.value, type: original.type}}
     return {base, pair, to: to.value === change?.to.value ? {...change.to, ...to} : to}
@@ -146,6 +172,18 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
 
   /** Reports whether the editor is untouched, and its empty value cannot be saved. */
   const isIdle = () => !self.change && !control.value && !!findError(toChange().to)
+
+  /** Updates the field for the expiry, and reports whether it can be saved. */
+  function validateExpiry() {
+    const text = expiryText(), lacksValue = !!text && !control.value
+    const error = expiryError({value: control.value, type: type.value, isSecret: secret.checked, expires: text})
+    const canInherit = !pair || variableName(pair) === variableName(key)
+    expiry.hidden = !secret.checked
+    fill(expiryNote, error || lacksValue && 'Enter the value too. The date is saved with it' ||
+      expiryHint(text, readLabel(original?.value), canInherit))
+    expiryNote.classList.toggle('error', !!error)
+    return !error && !lacksValue
+  }
 
   /** Updates the messages and buttons, and reports whether the input is valid. */
   function validate() {
@@ -167,7 +205,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     asText.hidden = !isFitted
 
     const pending = others + (isSkipped ? 0 : 1)
-    reviewButton.disabled = !!error || !pending
+    reviewButton.disabled = !validateExpiry() || !!error || !pending
     reviewButton.textContent = pending > 1 ? `Review ${pending} changes` : 'Review'
     keep.hidden = !pendingChange(ns, key)
     discard.hidden = !self.change
@@ -204,7 +242,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
       controlBox, note, describeRules(rules),
       h('div.row', h('label.inline', 'Type', type),
         h('label.inline', {title: 'Encrypt the value. Reading it will require a private key'}, secret, 'Secret')),
-      rejection,
+      expiry, rejection,
       h('div.row', reviewButton, keep, discard)),
   }
   drawControl()

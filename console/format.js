@@ -39,7 +39,13 @@ export const ago = timestamp => liveTime(timestamp, date => {
   return ms < 30 * 864e5 ? duration(ms) + ' ago' : 'on ' + shortDate(date)
 })
 
-export const exactTime = timestamp => liveTime(timestamp, date => `${longDate(timestamp)} at ${clockTime(date)}`)
+const dateAndTime = timestamp => `${longDate(timestamp)} at ${clockTime(new Date(timestamp))}`
+
+export const exactTime = timestamp => liveTime(timestamp, () => dateAndTime(timestamp))
+
+/** Returns a phrase that follows the name of a secret. @param {string} [expiresAt] */
+export const describeExpiry = expiresAt => !expiresAt ? 'never expires'
+  : `${Date.parse(expiresAt) < Date.now() ? 'expired' : 'expires'} on ${dateAndTime(expiresAt)}`
 
 /** Renders the time until a timestamp. */
 export const remaining = timestamp => liveTime(timestamp, date => duration(Math.max(0, date - Date.now())))

@@ -14,7 +14,7 @@ import {quiet, configPath, get, getAll, getList, ifMissing, problem} from './api
 import {button, badge, callout, emptyState, filterField, pageHeader, revisionLink, toast} from './components.js'
 import {parseTime} from './time.js'
 import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
-import {isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
+import {changesExpiry, isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
   rollbackComment, isOverrideComment, isRollbackComment, isTemporaryComment, withoutTemporaryMark, apiKeyOfComment,
   withoutAPIKeyMark} from './services.js'
 import {ago, count, linkify, mono, number} from './format.js'
@@ -162,7 +162,8 @@ async function isWhollyUndone({namespace, revision, undoneIn}) {
 
 const loadEvents = (ns, revision) => getAll('/audit/' + ns, {since: revision - 1, until: revision})
 
-const reencrypts = event => isConfigEvent(event) && isReencryption(event.oldValue, event.newValue)
+const reencrypts = event => isConfigEvent(event) && isReencryption(event.oldValue, event.newValue) &&
+  !changesExpiry(event.oldValue, event.newValue)
 // share and unshare also edit a name, and always have a comment.
 const onlyShares = event => reencrypts(event) || changesRecipients(event) ||
   isConfigEvent(event) && event.namespace === namesNamespace && !!withoutAPIKeyMark(event.comment)

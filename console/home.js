@@ -34,10 +34,13 @@ export async function homeView(route, signal) {
   const list = h('div.page', h('div.toolbar', filter, total, h('span.grow'), attention), table.element, system)
   const drawAttention = coalesce(async () => {
     if (signal.aborted) return
-    const {atRisk, passwords} = await countFindings()
+    const {atRisk, due, passwords, certificates} = await countFindings()
+    const secrets = count(atRisk, 'secret needs attention', 'secrets need attention') +
+      (due ? ` (${number(due)} to renew)` : '')
     patch(attention,
-      atRisk > 0 && linkButton(count(atRisk, 'secret needs attention', 'secrets need attention'), viewHref('secrets'),
-        {kind: 'danger', icon: 'lock'}),
+      atRisk > 0 && linkButton(secrets, viewHref('secrets'), {kind: 'danger', icon: 'lock'}),
+      certificates > 0 &&
+        linkButton(count(certificates, 'plaintext certificate') + ' to renew', viewHref('secrets'), {icon: 'alert'}),
       passwords > 0 && linkButton(count(passwords, 'plaintext password'), viewHref('secrets'), {icon: 'alert'}))
   }, 3000)
   on('route changes reset status', () => drawAttention().catch(ignoreOutage), signal) // status retries

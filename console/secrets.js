@@ -1,8 +1,10 @@
 import {get, getAll, getEntries, findNote} from './api.js'
 import {callout, codeBlock} from './components.js'
 import {state, canManage, isManager, isUnrestrictedAdmin, teamPrefixes} from './state.js'
-import {isSealed, sharingRuleOf, splitPublicKeys, namesNamespace, variableName} from './services.js'
-import {count, describeInvisible, keyName, mono, shellWord} from './format.js'
+import {parseExpiry} from './time.js'
+import {isDue} from './store.js'
+import {isSealed, readLabel, sharingRuleOf, splitPublicKeys, namesNamespace, variableName} from './services.js'
+import {count, describeExpiry, describeInvisible, exactDuration, keyName, mono, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /**
@@ -17,9 +19,32 @@ export function describeSecret(text) {
 
 /**
  * Returns the entry that a review shows in place of a new secret. text is omitted if it is unknown.
+ * expiry is a phrase about its date.
  */
-export const secretSummary = (text, type = 'string') =>
-  ({value: text === undefined ? 'secret' : 'secret, ' + describeSecret(text), type, isSummary: true})
+export const secretSummary = (text, type = 'string', expiry = '') => ({
+  value: ['secret', text !== undefined && describeSecret(text), expiry].filter(Boolean).join(', '), type, isSummary: true,
+})
+
+/** Returns why the expiry of a new value is invalid, or ''. @param {import('./changeset.js').Value} to */
+export const expiryError = ({isSecret, expires = ''}) => !isSecret || parseExpiry(expires) !== null ? ''
+  : `Enter an expiry such as 90 days, a future date such as ${new Date().getFullYear() + 1}-12-31, or never`
+
+/**
+ * Describes the expiry that a dry run has given a new secret, or returns '' if neither side has one. A
+ * duration starts with the save, so it has no date yet.
+ * @param {import('./review.js').Row} row
+ */
+export function plannedExpiry({from, to}) {
+  const {expiresAt, lifetime} = readLabel(to?.value) ?? {}
+  if (lifetime) return 'expires after ' + exactDuration(lifetime)
+  return expiresAt || readLabel(from?.value)?.expiresAt ? describeExpiry(expiresAt) : ''
+}
+
+/**
+ * Returns the text of a finding about a secret, with its date in the user's time zone.
+ * @type {(finding: {code: string, text: string}, secret: {expiresAt?: string}) => string}
+ */
+export const findingText = ({code, text}, {expiresAt}) => code === 'expires' ? 'it ' + describeExpiry(expiresAt) : text
 
 /**
  * Returns the name of each public key among entries of confman.names. The name in a rule takes
@@ -84,7 +109,7 @@ export const lastRuleHelp = keys => callout('danger',
 /**
  * Loads the recipients of a namespace. In the result, names lists those who get new secrets.
  * of(entry) lists those who can decrypt a current secret by its label. It returns null for any
- * other.
+ * other. isDue(entry) reports whether a current secret has expired, or does so soon.
  */
 export async function loadRecipients(ns, signal) {
   const options = {signal, quiet: true}
@@ -95,6 +120,7 @@ export async function loadRecipients(ns, signal) {
   return {
     isManaged: managed,
     names: [...new Set(recipients.map(({name, publicKey}) => name || abbreviate(publicKey)))],
+    isDue: ({key, revision}) => byKey.get(key)?.revision === revision && isDue(byKey.get(key)),
     of({key, revision}) {
       const secret = byKey.get(key)
       if (secret?.revision !== revision || !secret.access?.length) return null

@@ -24,14 +24,17 @@ const unarmor = secret => atob(secret.replace(/-----[A-Z ]+-----|\s/g, ''))
 
 /**
  * Returns the label of a secret, or null if the value has none. It is not verified. secret.go
- * documents the format.
+ * documents the format. lifetime is the duration that the next value inherits, in seconds.
+ * @returns {?{ns: string, type: string, setAt?: string, expiresAt?: string, lifetime?: number}}
  */
 export function readLabel(value) {
   if (!isSealed(value)) return null
   try {
     const [header] = unarmor(value).split('\n--- ', 1)
     const [, ns, type, rest] = /^-> confman-label (\S+) (\S+)(.*)$/m.exec(header)
-    return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1]}
+    const [, expiresAt, seconds] = / expires=(\d{4}-[^\s,]+)(?:,(\d+),inherit)?/.exec(rest) ?? []
+    const expiry = Date.parse(expiresAt) ? {expiresAt, lifetime: Number(seconds ?? 0)} : {}
+    return {ns, type, setAt: / set=(\S+)/.exec(rest)?.[1], ...expiry}
   } catch {
     return null
   }
@@ -50,6 +53,12 @@ export const typeOf = entry => readLabel(entry.value)?.type ?? entry.type
 export function isReencryption(before, after) {
   const old = readLabel(before), now = readLabel(after)
   return !!old?.setAt && old.setAt === now?.setAt && old.ns === now.ns
+}
+
+/** Reports whether two secrets differ in their expiry. @type {(before: string, after: string) => boolean} */
+export function changesExpiry(before, after) {
+  const old = readLabel(before), now = readLabel(after)
+  return old?.expiresAt !== now?.expiresAt || old?.lifetime !== now?.lifetime
 }
 
 /** Reports whether an audit event may have changed who can decrypt the secrets of ns, or their names. */

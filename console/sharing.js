@@ -3,14 +3,14 @@
 
 import {noAccess, namespaceHeader} from './tables.js'
 import {readersList} from './readers.js'
-import {noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
+import {findingText, noRecipientsHelp, sharingRulesIn, sharingRulesHelp, unshareCommand} from './secrets.js'
 import {loadLive, loadSecretReport, isAtRisk, isConfigEvent, needsAttention} from './store.js'
 import {get, getAll, getList} from './api.js'
 import {badge, callout, codeBlock, emptyState, pagedTable, pageHeader, recordCell, recordTable} from './components.js'
 import {state, canManage, canRead, canWrite, covers, grantsOf, isManager, teamPrefixes, href,
   viewHref} from './state.js'
 import {isProduction, affectsRecipients, recipientsKey} from './services.js'
-import {ago, count, keyName, longDate, mono} from './format.js'
+import {ago, count, exactTime, keyName, longDate, mono} from './format.js'
 import {h, fill, patch} from './dom.js'
 
 function recipientsPart(ns, {managed, recipients}) {
@@ -55,7 +55,8 @@ export function sharingRulesSection(book, isCurrent) {
   ]
 }
 
-const describeFinding = finding => h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, finding.text)
+const describeFindings = secret => secret.findings.map(finding =>
+  h('p', {class: needsAttention(finding) ? 'error' : 'muted'}, findingText(finding, secret)))
 const secretLink = ({namespace, key}) =>
   h('th.key', {scope: 'row'}, h('a', {href: href(namespace, key), 'data-row': true}, keyName(key)))
 const namespaceCell = ({namespace}) => recordCell('Namespace',
@@ -70,6 +71,8 @@ function remedies(secrets, pattern) {
     (has('rotate') || has('plaintext')) &&
       h('p', 'To rotate a secret, change it where it was issued, then enter the new value here.'),
     has('plaintext') && h('p', 'Replace plaintext with a rotated secret, or delete it.'),
+    has('expires') && h('p', 'To renew a secret that expires, get a new value where it was issued, then enter it here. ',
+      'To change only its date, a recipient runs ', mono('confman set -secret -expires'), ' with the same value.'),
     has('foreign') && h('p', 'If a secret is labelled for another namespace, enter it again, delete it, or use ',
       mono('confman copy'), '.'),
     has('invalid-recipients') && h('p', 'Correct the invalid ', mono(recipientsKey), ', or add a sharing rule with ',
@@ -90,13 +93,15 @@ function remedies(secrets, pattern) {
 
 function secretsPart(ns, secrets) {
   if (!secrets.length) return h('p.muted', 'This namespace has no secrets.')
+  const hasDates = secrets.some(({expiresAt}) => expiresAt)
   const row = secret => h('tr', secretLink(secret),
     recordCell('Last set', secret.setAt ? ago(secret.setAt) : h('span.muted', 'unknown')),
-    recordCell('Needs attention',
-      secret.findings?.length ? secret.findings.map(describeFinding) : badge('no', 'success')))
+    hasDates && recordCell('Expires', secret.expiresAt ? exactTime(secret.expiresAt) : h('span.muted', '–')),
+    recordCell('Needs attention', secret.findings?.length ? describeFindings(secret) : badge('no', 'success')))
   return [
     h('p.muted', checklistHint()),
-    recordTable('Secrets', ['Key', 'Last set', 'Needs attention'], h('tbody', secrets.map(row))),
+    recordTable('Secrets', ['Key', 'Last set', ...hasDates ? ['Expires'] : [], 'Needs attention'],
+      h('tbody', secrets.map(row))),
     remedies(secrets, ns),
   ]
 }
@@ -120,6 +125,17 @@ function passwordsSection(showsNamespace) {
     },
   }
 }
+
+/**
+ * Renders the notes about plaintext certificates that are due, or nothing.
+ * @param {{namespace: string, keys: string[], text: string}[]} notes
+ */
+const certificatesPart = notes => notes.length > 0 && [
+  h('h2', 'Plaintext certificates to renew'),
+  h('p.muted', 'Replace each with a renewed certificate, or delete it if it is no longer used.'),
+  notes.map(({namespace, keys, text}) => callout('warning', h('p', text + '.'),
+    h('div.row', keys.map(key => h('a.key', {href: href(namespace, key)}, keyName(key)))))),
+]
 
 /** Describes what some grants, highest first, allow in a namespace that they all cover. */
 function describePermissions(grants) {
@@ -154,25 +170,27 @@ function accessPart(ns, keys) {
  */
 export async function secretsView(route, signal) {
   const total = h('p.muted', {id: 'total', role: 'status'}), advice = h('div.stack'), plaintext = passwordsSection(true)
+  const renewals = h('section.stack', {id: 'certificates'})
   const table = pagedTable({
     kind: 'records', label: 'Secrets that need attention', signatureOf: secret => JSON.stringify(secret),
     columns: ['Key', 'Namespace', 'Problem'],
     renderRow: secret => h('tr', secretLink(secret), namespaceCell(secret),
-      recordCell('Problem', secret.findings.map(describeFinding))),
+      recordCell('Problem', describeFindings(secret))),
   })
   await loadLive(signal, isConfigEvent, async () => {
-    const {items, notes, passwords} = await loadSecretReport({}, {signal, quiet: true})
+    const {items, notes, passwords, certificates} = await loadSecretReport({}, {signal, quiet: true})
     const secrets = items.filter(isAtRisk)
     const namespaces = new Set(secrets.map(({namespace}) => namespace))
     table.show(secrets, emptyState('check', 'No secret needs attention'))
-    table.element.hidden = !secrets.length && passwords.length > 0
+    table.element.hidden = !secrets.length && passwords.length + certificates.length > 0
+    patch(renewals, certificatesPart(certificates))
     plaintext.show(passwords)
     patch(total, secrets.length > 0 && `${count(secrets.length, 'secret')} in ${count(namespaces.size, 'namespace')}`)
     patch(advice, notes.map(note => callout('info', `Note: ${note}.`)), remedies(secrets, '*'))
   }, 3000) // the node scans every namespace
   const title = 'Secrets that need attention'
   const header = pageHeader({crumbs: [['Settings', href()]], title, description: checklistHint()})
-  return {title, content: [header, advice, total, table.element, plaintext.element]}
+  return {title, content: [header, advice, total, table.element, renewals, plaintext.element]}
 }
 
 /** @type {import('./router.js').View} */
@@ -180,7 +198,7 @@ export async function sharingView(route, signal) {
   const {ns} = route
   if (!canRead(ns)) return noAccess(ns)
   const recipients = h('div.stack'), secrets = h('div.stack'), readers = h('div.stack')
-  const plaintext = passwordsSection(false)
+  const plaintext = passwordsSection(false), renewals = h('section.stack', {id: 'certificates'})
 
   // Every node is asked for its readers, so the page does not wait for them.
   async function loadReaders() {
@@ -210,10 +228,12 @@ export async function sharingView(route, signal) {
   await loadLive(signal, event => affectsRecipients(ns, event), async () => {
     const [{body}, report] = await Promise.all([
       get(`/namespaces/${ns}/recipients`, {}, {signal}),
-      state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal}) : {items: [], passwords: []},
+      state.namespaces.has(ns) ? loadSecretReport({namespaces: ns}, {signal})
+        : {items: [], passwords: [], certificates: []},
     ])
     patch(recipients, recipientsPart(ns, body))
     patch(secrets, secretsPart(ns, report.items))
+    patch(renewals, certificatesPart(report.certificates))
     plaintext.show(report.passwords)
   })
   const section = (title, body) => h('section.stack', {id: title.toLowerCase()}, h('h2', title), body)
@@ -221,7 +241,7 @@ export async function sharingView(route, signal) {
     title: 'Sharing of ' + ns,
     content: [
       h('div', namespaceHeader(route)), section('Recipients', recipients), section('Secrets', secrets),
-      plaintext.element, access && section('Access', access), section('Readers', readers),
+      renewals, plaintext.element, access && section('Access', access), section('Readers', readers),
     ],
   }
 }

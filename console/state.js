@@ -34,7 +34,8 @@ import {isSystem, matchesPattern, namesNamespace} from './services.js'
  * @property {string} [revert]     how long after the approval it reverts, such as 900s
  * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
  * @property {{key: string, from: ?Entry, to: ?Entry}[]} [changes]  likewise
- * @property {{key: string, setAt?: string, findings?: {code: string, text: string}[]}[]} [secrets]  likewise
+ * @property {{key: string, setAt?: string, expiresAt?: string, findings?: {code: string, text: string}[]}[]} [secrets]
+ *   likewise
  */
 
 /**

@@ -126,14 +126,16 @@ export async function watchBaseKeys(base, signal, onChange) {
 /**
  * Loads what "confman secrets" reports. items are the secrets, and any plaintext that takes the place of
  * one. passwords are the other plaintext values that look like passwords, as {namespace, key}.
+ * certificates are the notes about plaintext certificates that are due, as {namespace, keys, text}.
  */
 export async function loadSecretReport(query, options) {
   const {items, pages} = await getList('/secrets', {limit: 10000, ...query}, options)
-  const found = pages.flatMap(page => page.codedNotes ?? []).filter(({code}) => code === 'plaintext-password')
+  const {'plaintext-password': found = [], expires: certificates = []} =
+    Object.groupBy(pages.flatMap(page => page.codedNotes ?? []), ({code}) => code)
   const notes = new Set(pages.flatMap(page => page.notes ?? []))
-  for (const {text} of found) notes.delete(text)
+  for (const {text} of [...found, ...certificates]) notes.delete(text)
   return {
-    items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes: [...notes],
+    items: [...pages.flatMap(page => page.plaintext ?? []), ...items], notes: [...notes], certificates,
     passwords: found.flatMap(({namespace, keys}) => keys.map(key => ({namespace, key}))),
   }
 }
@@ -143,12 +145,18 @@ export const needsAttention = ({code}) => code !== 'unchecked'
 
 export const isAtRisk = ({findings}) => findings?.some(needsAttention)
 
+/** Reports whether a secret has expired, or does so soon. @param {{findings?: {code: string}[]}} secret */
+export const isDue = ({findings}) => !!findings?.some(({code}) => code === 'expires')
+
 /**
- * How many secrets need attention, and how many passwords are plaintext, by namespace. An event drops
- * the entries that it may outdate: findings depend only on their own namespace and on confman.names.
- * @type {Map<string, {count?: number, passwords?: number}>}
+ * By namespace, how many secrets need attention, how many of those are due, and how many passwords and
+ * due certificates are plaintext. An event drops the entries that it may outdate: findings depend only on
+ * their own namespace, on confman.names and on the time.
+ * @type {Map<string, {count?: number, due?: number, passwords?: number, certificates?: number}>}
  */
 const secretCounts = new Map()
+const maxCountAge = 5 * 60e3 // no event announces that a value has become due
+let countedAt = 0
 on('reset', () => secretCounts.clear())
 on('changes', events => {
   for (const {namespace, action} of events) {
@@ -161,20 +169,27 @@ on('changes', events => {
 
 /** Returns the totals of secretCounts. The node scans only the namespaces that have changed. */
 export const countFindings = coalesce(async () => {
+  if (Date.now() - countedAt > maxCountAge) {
+    secretCounts.clear()
+    countedAt = Date.now()
+  }
   const entries = new Map([...state.namespaces.keys()].map(ns => [ns, secretCounts.get(ns) ?? {}]))
   const outdated = [...entries.keys()].filter(ns => entries.get(ns).count === undefined)
   if (outdated.length) {
     for (const ns of outdated) secretCounts.set(ns, entries.get(ns))
     const namespaces = outdated.join().length < 2000 ? outdated.join() : '*' // proxies limit URLs
     const report = await loadSecretReport({namespaces}, {quiet: true, headers: {'Confman-Min-Revision': revision}})
-    const [atRisk, passwords] = [report.items.filter(isAtRisk), report.passwords]
-      .map(items => Map.groupBy(items, ({namespace}) => namespace))
-    for (const ns of outdated) {
-      Object.assign(entries.get(ns), {count: atRisk.get(ns)?.length ?? 0, passwords: passwords.get(ns)?.length ?? 0})
+    const found = {
+      count: report.items.filter(isAtRisk), due: report.items.filter(isDue), passwords: report.passwords,
+      certificates: report.certificates.flatMap(({namespace, keys}) => keys.map(key => ({namespace, key}))),
+    }
+    for (const [field, items] of Object.entries(found)) {
+      const byNamespace = Map.groupBy(items, ({namespace}) => namespace)
+      for (const ns of outdated) entries.get(ns)[field] = byNamespace.get(ns)?.length ?? 0
     }
   }
   const total = field => [...entries.values()].reduce((sum, entry) => sum + entry[field], 0)
-  return {atRisk: total('count'), passwords: total('passwords')}
+  return {atRisk: total('count'), due: total('due'), passwords: total('passwords'), certificates: total('certificates')}
 })
 
 export async function loadReverts() {

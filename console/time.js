@@ -27,6 +27,21 @@ export function secondsUntil(text, written, now = new Date()) {
 /** Reports whether a text for secondsUntil is a duration, as opposed to a deadline. */
 export const isDuration = text => parseDuration(normalize(text).replace(/^in /, '')) >= 0
 
+/**
+ * Parses the expiry of a secret: 90 days, 2027-12-31, never. It returns the API's form of it, in which a
+ * duration stays a duration, '' for the default, or null for invalid input.
+ * @type {(text: string, now?: Date) => ?string}
+ */
+export function parseExpiry(text, now = new Date()) {
+  if (/\d\s*M(?![A-Za-z])/.test(text)) return null // 6M may mean months
+  text = normalize(text).replace(/^until /, '').replace(/^in /, '')
+  if (!text || text === 'never') return text
+  const seconds = parseDuration(text), unit = [...'dhms'].find(unit => seconds % units[unit] === 0)
+  if (seconds > 0) return seconds / units[unit] + unit
+  const end = parseDate(text.replace(/^next /, ''), now, 1)
+  return end > now ? end.toISOString() : null
+}
+
 const normalize = text => text.trim().replace(/\s+/g, ' ').toLowerCase()
 
 const units = {
