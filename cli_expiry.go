@@ -124,9 +124,15 @@ func expiryNote(e expiry, old string) string {
 	case e.exists():
 		return describeExpiry(e)
 	case isEncrypted(old) && readLabel(old).expiry.exists():
-		return `the new value does not inherit the date of the old one; give it one with "confman set -secret -expires"`
+		return "the new value does not inherit the date of the old one; to give it one, set it again with -expires"
 	}
 	return ""
 }
 
-func describeExpiry(e expiry) string { return e.describe(time.Now(), formatLocalMinute) }
+func describeExpiry(e expiry) string {
+	text := e.describe(time.Now(), formatLocalMinute)
+	if e.isDuration {
+		text += fmt.Sprintf(", %s after it was set", formatRemaining(e.lifetime))
+	}
+	return text
+}

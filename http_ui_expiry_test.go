@@ -5,16 +5,12 @@
 package main
 
 import (
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 )
-
-const expiryDay = 24 * time.Hour
 
 // An expiryScene is a node whose namespace shop has one named recipient.
 type expiryScene struct {
@@ -60,8 +56,7 @@ func (t *tab) waitDate(at time.Time, selector string) {
 }
 
 func certificateUntil(t *testing.T, end time.Time) string {
-	cert := (*testCert)(nil).issue(t, "shop", func(c *x509.Certificate) { c.NotBefore, c.NotAfter = end.Add(-90*expiryDay), end })
-	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.der}))
+	return (*testCert)(nil).issueLeaf(t, end.Add(-90*oneDay), 90*oneDay)
 }
 
 // TestConsoleExpiryField checks that the expiry that a user enters is the one that is reviewed and saved.
@@ -99,7 +94,7 @@ func TestConsoleExpiryField(t *testing.T) {
 	p.click("Overwrite with mine")
 	p.waitText("35 d", "#dialog .diff-list")
 	p.confirm()
-	s.wantDuration("DB_PASSWORD", 35*expiryDay)
+	s.wantDuration("DB_PASSWORD", 35*oneDay)
 	p.waitDate(s.label("DB_PASSWORD").expiry.at, "#expires")
 
 	// Empty inherits it.
@@ -109,10 +104,10 @@ func TestConsoleExpiryField(t *testing.T) {
 	p.review()
 	p.waitText("35 d", "#dialog .diff-list")
 	p.confirm()
-	s.wantDuration("DB_PASSWORD", 35*expiryDay)
+	s.wantDuration("DB_PASSWORD", 35*oneDay)
 
 	// A fixed date is saved as one, and the next value loses it.
-	at := time.Now().Add(400 * expiryDay).UTC().Truncate(time.Second)
+	at := time.Now().Add(400 * oneDay).UTC().Truncate(time.Second)
 	p.waitValue("")
 	p.fill("Value", "third-horse")
 	p.fill("Expires", at.Format(time.RFC3339))
@@ -160,13 +155,13 @@ func TestConsoleDueValues(t *testing.T) {
 	t.Parallel()
 	s := newExpiryScene(t)
 	now := time.Now()
-	soon, later := now.Add(3*expiryDay), now.Add(200*expiryDay)
+	soon, later := now.Add(3*oneDay), now.Add(200*oneDay)
 	s.n.patch(t, "shop", s.patchOf("DUE", label{setAt: now, expiry: expiryAt(soon)}))
-	s.n.patch(t, "shop", s.patchOf("BOTH", label{setAt: now, expiry: expiryAt(now.Add(-expiryDay)), mustRotate: true}))
+	s.n.patch(t, "shop", s.patchOf("BOTH", label{setAt: now, expiry: expiryAt(now.Add(-oneDay)), mustRotate: true}))
 	s.n.patch(t, "shop", s.patchOf("EXPOSED", label{setAt: now, mustRotate: true}))
 	s.n.patch(t, "shop", s.patchOf("FINE", label{setAt: now, expiry: expiryAt(later)}))
 	s.n.put(t, "edge", "CERT", certificateUntil(t, soon))
-	s.n.put(t, "edge", "NEW_CERT", certificateUntil(t, now.Add(80*expiryDay)))
+	s.n.put(t, "edge", "NEW_CERT", certificateUntil(t, now.Add(80*oneDay)))
 
 	p := openBrowser(t).openAtWidth(s.n, adminKey, "", 320)
 	waitCounts := func(want string) {
@@ -214,7 +209,7 @@ func TestConsoleExpiryHistory(t *testing.T) {
 	t.Parallel()
 	s := newExpiryScene(t)
 	now := time.Now()
-	first, second := now.Add(100*expiryDay), now.Add(200*expiryDay)
+	first, second := now.Add(100*oneDay), now.Add(200*oneDay)
 	for _, at := range []time.Time{first, first, second, {}} {
 		s.n.patch(t, "shop", s.patchOf("TOKEN", label{setAt: now, expiry: expiryAt(at)}))
 	}
