@@ -417,6 +417,22 @@ func TestManagerKeyLimits(t *testing.T) {
 	}
 }
 
+// TestManagerSeesOwnRevocation checks that a manager gets the event of an SSO user whom they have signed out,
+// although its name is not the team's. The checklist of the web UI needs that.
+func TestManagerSeesOwnRevocation(t *testing.T) {
+	t.Parallel()
+	c := &request{caller: caller{principal: "lead", grants: keyPolicy{Role: managerRole, Namespaces: patterns{"pay-*"}}.grants()}}
+	for e, want := range map[*event]bool{
+		{Action: "key.delete", Actor: "lead", Key: "ana@example.com"}:  true,
+		{Action: "key.delete", Actor: "admin", Key: "ana@example.com"}: false,
+		{Action: "key.set", Actor: "lead", Key: "ana@example.com"}:     false,
+	} {
+		if got := c.isTeamEvent(&eventRecord{json: marshalInTx(e)}); got != want {
+			t.Errorf("%s by %s: got %v, want %v", e.Action, e.Actor, got, want)
+		}
+	}
+}
+
 // TestManagerAndSSONames checks that a manager cannot take the name of an SSO user, whose issuer may
 // name users by a claim that looks like a team name.
 func TestManagerAndSSONames(t *testing.T) {

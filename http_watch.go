@@ -398,8 +398,16 @@ func (es *eventStream) next(v *view) (chunk []byte, more bool, err error) {
 		if n == nil {
 			return nil, false, nil
 		}
-		if !es.last.before(n.LastEvent) {
-			es.last = revisionEnd(state.Revision) // skip the events of other namespaces
+		end, index := revisionEnd(state.Revision), &es.c.s.eventIndex
+		isIdle := !es.last.before(n.LastEvent)
+		if isIdle && es.c.addsRolloutEvents() {
+			if index.advance(v) {
+				return nil, true, nil
+			}
+			isIdle = index.rolloutsBetween(es.c.ns, es.last, end) == nil
+		}
+		if isIdle {
+			es.last = end // skip the events of other namespaces
 			return nil, false, nil
 		}
 		trimmed = n.Trimmed

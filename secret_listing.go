@@ -7,6 +7,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"net/http"
 	"slices"
 	"strings"
@@ -63,8 +64,7 @@ func (s *server) listSecrets(c *request) error {
 			p.extras.addNote(codeAlwaysUnprotected, []string{alwaysRecipient}, fmt.Sprintf(`any writer of %s can change `+
 				`the sharing rule for * until another rule exists; add one with "confman share -always PATTERN NAME"`, namesNamespace))
 		}
-		unmatched := v.unmatchedPatterns(selected, c.caller)
-		p.extras.addNote(codeNoMatch, unmatched, "no readable namespace matches "+joinKeys(unmatched)+"; check the spelling")
+		p.extras.addNoMatch(unmatchedPatterns(selected, v.namespaces("", ""), c.caller))
 
 		if isScanning { // the next page starts at the same place
 			p.startedAt = start // clients refuse the same cursor twice
@@ -84,10 +84,10 @@ func (s *server) listSecrets(c *request) error {
 	})
 }
 
-// unmatchedPatterns returns the patterns, other than *, that match no namespace which k can read.
-func (v *view) unmatchedPatterns(all patterns, k caller) []string {
+// unmatchedPatterns returns the patterns, other than *, that match none of the namespaces which k can read.
+func unmatchedPatterns(all patterns, namespaces iter.Seq[*namespace], k caller) []string {
 	unmatched := withoutStrings(all, []string{"*"})
-	for n := range v.namespaces("", "") {
+	for n := range namespaces {
 		if len(unmatched) == 0 {
 			break
 		}
@@ -96,6 +96,10 @@ func (v *view) unmatchedPatterns(all patterns, k caller) []string {
 		}
 	}
 	return unmatched
+}
+
+func (e *responseExtras) addNoMatch(unmatched []string) {
+	e.addNote(codeNoMatch, unmatched, "no readable namespace matches "+joinKeys(unmatched)+"; check the spelling, and your access")
 }
 
 // maxSecretsPageTime ends a page of secrets early. A node's first listing reads the whole history,
