@@ -78,25 +78,36 @@ const (
 	secretSide = "(secret)"
 )
 
+// abridge replaces a long value with its size and its hash.
+func abridge(value string) string {
+	if len(value) < 1000 {
+		return value
+	}
+	return fmt.Sprintf("(%d bytes, %.8s)", len(value), hashKey(value))
+}
+
 // describeRows returns a text such as "HOST: db > db2, ZONE: eu > (absent)".
 func describeRows(rows []shownRow) string {
 	var parts []string
 	for _, row := range rows {
-		parts = append(parts, fmt.Sprintf("%s: %s > %s", row.Key, row.From, row.To))
+		parts = append(parts, fmt.Sprintf("%s: %s > %s", row.Key, abridge(row.From), abridge(row.To)))
 	}
 	slices.Sort(parts)
 	return strings.Join(parts, ", ")
 }
 
-// reviewed returns the rows of the open review, whose values must be short.
+// reviewed returns the rows of the open review, whose values must be short or large. A rename has two.
 func (d *desk) reviewed() string {
 	d.t.Helper()
 	d.waitReview()
 	var rows []shownRow
-	text := d.evalString(fmt.Sprintf(`JSON.stringify([...document.querySelectorAll('#dialog .diff-row')].map(row => {
-		const side = tag => row.querySelector(tag)?.textContent.replace(/^\(?secret\b.*/, %q) ?? %q
-		return {key: row.querySelector('.key').textContent, from: side('del'), to: side('ins')}
-	}))`, secretSide, absentSide))
+	text := d.evalString(fmt.Sprintf(`JSON.stringify([...document.querySelectorAll('#dialog .diff-row')].flatMap(row => {
+		const absent = %[2]q, large = row.innerText.includes('Show diff') && %[3]q
+		const side = tag => large ||
+			((row.querySelector(tag) ?? row.querySelector('.inline-diff > .mono'))?.textContent.replace(/^\(?secret\b.*/, %[1]q) ?? absent)
+		const [key, newKey] = row.querySelector('.key').textContent.split(' → '), from = side('del'), to = side('ins')
+		return newKey ? [{key, from, to: absent}, {key: newKey, from: absent, to}] : {key, from, to}
+	}))`, secretSide, absentSide, largeSide))
 	if err := json.Unmarshal([]byte(text), &rows); err != nil {
 		d.t.Fatal(err)
 	}
@@ -395,7 +406,7 @@ func TestConsoleChangeSet(t *testing.T) {
 		d.wantReview("NEW: (absent) > 1, REGION: (absent) > us, ZONE: eu > (absent)")
 		d.click("Keep as draft")
 		d.reload()
-		d.waitUnsaved(3)
+		d.waitUnsaved(2)
 		d.visit("#/" + d.prod + "/ZONE")
 		d.rename("AREA")
 		d.wantReview("AREA: (absent) > us, NEW: (absent) > 1, ZONE: eu > (absent)")

@@ -4,11 +4,12 @@
 //
 // Every revision that the tab writes equals the last review that the user confirmed with a separate
 // gesture, and that review holds exactly the changes that the user made and did not cancel, each on
-// a base that they saw or accepted.
+// a base that they saw or accepted. A comment that the user has not typed claims nothing else.
 
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -21,7 +22,7 @@ import (
 )
 
 // TestConsoleModel plays random edits, deletions, renames, promotions, cancellations, reloads,
-// double clicks and writes of a second user.
+// double clicks and writes of a second user, with secrets and a large value.
 func TestConsoleModel(t *testing.T) {
 	t.Parallel()
 	first, seeds := uint64(1), uint64(rounds(4, 200))
@@ -53,12 +54,16 @@ var (
 	consoleKeys       = slices.Concat(consolePlainKeys, consoleSecretKeys)
 )
 
+// largeKey is only edited, and has a large value whenever that starts.
+const largeKey = "BUNDLE"
+
 func holdsSecret(key string) bool { return slices.Contains(consoleSecretKeys, key) }
 
 // An intent is a change that the user has made. base and to are sides of a shownRow.
 type intent struct {
 	base, to string
 	partner  string // the other key of a rename
+	source   string // the namespace that it was promoted from
 }
 
 // intents holds the changes by key. One whose sides are equal only keeps the base of an open editor.
@@ -91,6 +96,7 @@ type consoleModel struct {
 	*desk
 	rand    *rand.Rand
 	stored  map[string]string // production, as sides of a shownRow
+	sources map[string]string // as NAMESPACE/KEY, the values of the other environments that have changed
 	writers map[string]string // who last changed each key
 	unsaved intents
 	openKey string          // of the side panel
@@ -102,23 +108,39 @@ type consoleModel struct {
 func newConsoleModel(d *desk, seed uint64, seen map[string]int) *consoleModel {
 	m := &consoleModel{
 		desk: d, rand: rand.New(rand.NewPCG(seed, 0)), unsaved: intents{}, escaped: map[string]bool{}, seen: seen,
-		writers: map[string]string{},
+		writers: map[string]string{}, sources: map[string]string{},
 		stored: map[string]string{
 			"HOST": "db", "POOL": "20", "ZONE": "eu", "LEVEL": absentSide, "REGION": absentSide,
-			"API_TOKEN": secretSide + "first", "DB_PASSWORD": absentSide,
+			"API_TOKEN": secretSide + "first", "DB_PASSWORD": absentSide, largeKey: absentSide,
 		},
 	}
 	d.anaWrites(d.prod+"?seal", `{"API_TOKEN":"first"}`)
 	for _, ns := range []string{d.dev, d.staging} {
-		d.anaWrites(ns, fmt.Sprintf(`{"HOST":%[1]q,"LEVEL":%[1]q,"POOL":%[1]q,"REGION":%[1]q,"ZONE":%[1]q}`, m.sourceValue(ns)))
+		d.anaWrites(ns, fmt.Sprintf(`{"HOST":%[1]q,"LEVEL":%[1]q,"POOL":%[1]q,"REGION":%[1]q,"ZONE":%[1]q}`, m.sourceValue(ns, "")))
 		d.anaWrites(ns+"?seal", `{"API_TOKEN":"source","DB_PASSWORD":"source"}`)
 	}
 	m.open("")
 	return m
 }
 
-// sourceValue returns the value of every plaintext key in an environment other than production.
-func (m *consoleModel) sourceValue(ns string) string { return strings.TrimPrefix(ns, m.service+"-") }
+// sourceValue returns the value of a plaintext key in an environment other than production.
+func (m *consoleModel) sourceValue(ns, key string) string {
+	return cmp.Or(m.sources[ns+"/"+key], strings.TrimPrefix(ns, m.service+"-"))
+}
+
+// changeSources changes what the user has typed a promotion for, which must forget that.
+func (m *consoleModel) changeSources() {
+	for _, path := range slices.Sorted(maps.Keys(m.escaped)) {
+		ns, key, _ := strings.Cut(path, "/")
+		m.note("ana changes the source", path)
+		m.sources[path] = fmt.Sprint("v", len(m.log))
+		if holdsSecret(key) {
+			ns += "?seal"
+		}
+		m.anaWrites(ns, fmt.Sprintf(`{%q:%q}`, key, m.sources[path]))
+	}
+	clear(m.escaped)
+}
 
 func (m *consoleModel) note(what string, details ...any) {
 	m.seen[what]++
@@ -153,7 +175,8 @@ func (m *consoleModel) step() {
 		play   func()
 	}{
 		{8, m.typeSome}, {2, m.otherUserWrites}, {4, m.reviewUnsaved}, {4, m.promoteSome}, {2, m.deleteKey},
-		{2, m.renameKey}, {1, m.addKey}, {1, m.discard}, {1, m.closePanel}, {1, m.reloadPage},
+		{3, m.renameKey}, {1, m.addKey}, {2, m.discard}, {1, m.closePanel}, {2, m.reloadPage},
+		{1, m.editLarge}, {2, m.changeSources},
 	}
 	var plays []func()
 	for _, step := range steps {
@@ -284,6 +307,35 @@ func (m *consoleModel) typeSecret(key string) {
 	m.unsaved[key] = c
 }
 
+// editLarge replaces, empties or extends a value that the editor shows only a part of.
+func (m *consoleModel) editLarge() {
+	if _, isUnsaved := m.unsaved[largeKey]; isUnsaved {
+		return
+	}
+	m.open("")
+	c := intent{base: bundleOf(fmt.Sprint("ana", len(m.log)), 200_000)}
+	m.anaWrites(m.prod, fmt.Sprintf(`{%q:%q}`, largeKey, c.base))
+	m.stored[largeKey], m.writers[largeKey] = c.base, "ana"
+	m.open(largeKey)
+	how := m.pick("paste a large value", "paste a short value", "empty a large value", "extend a large value")
+	m.note(how)
+	switch how {
+	case "paste a large value":
+		c.to = bundleOf(fmt.Sprint("own", len(m.log)), 120_000)
+		m.replaceAll("Value", c.to)
+	case "paste a short value":
+		c.to = "short"
+		m.replaceAll("Value", c.to)
+	case "empty a large value":
+		m.command("selectAll", "deleteBackward")
+	default:
+		c.to = c.base + "5"
+		m.focusEnd()
+		m.press("5")
+	}
+	m.unsaved[largeKey] = c
+}
+
 func (m *consoleModel) isFree(key string) bool {
 	_, isUnsaved := m.unsaved[key]
 	return m.stored[key] == absentSide && !isUnsaved
@@ -313,7 +365,10 @@ func (m *consoleModel) discard() {
 		clear(m.unsaved)
 		return
 	}
-	key := rows[m.rand.IntN(len(rows))].Key
+	m.discardKey(rows[m.rand.IntN(len(rows))].Key)
+}
+
+func (m *consoleModel) discardKey(key string) {
 	m.open(key)
 	m.note("discard", key)
 	m.click("Discard")
@@ -327,8 +382,29 @@ func (m *consoleModel) reloadPage() {
 	}
 	m.note("reload")
 	m.reload()
-	maps.DeleteFunc(m.unsaved, func(key string, _ intent) bool { return holdsSecret(key) })
 	clear(m.escaped)
+
+	// A secret that was typed must be typed again or discarded. Its deletion or rename stays.
+	for _, row := range m.unsaved.rows() {
+		c := m.unsaved[row.Key]
+		if !strings.HasPrefix(c.to, secretSide) || c.to == m.unsaved[c.partner].base {
+			continue
+		}
+		m.note("lost secret", row.Key)
+		if m.evalString(`$('drafts').innerText.includes(`+jsString(row.Key)+`)`) != "true" {
+			m.t.Fatalf("the reload has dropped %s without a word", row.Key)
+		}
+		m.wantRefusedFor(row.Key)
+		m.open(row.Key)
+		if m.oneIn(2) {
+			m.discardKey(row.Key)
+			continue
+		}
+		c.to = secretSide + m.newSecret()
+		m.note("edit a secret again", row.Key)
+		m.fill("Value", strings.TrimPrefix(c.to, secretSide))
+		m.unsaved[row.Key] = c
+	}
 }
 
 func (m *consoleModel) otherUserWrites() { m.otherUserWritesTo(m.pick(consoleKeys...)) }
@@ -413,22 +489,29 @@ func (m *consoleModel) renameKey() {
 		to:  {base: absentSide, to: c.to, partner: key},
 	}})
 	m.open("")
+
+	// The draft outlives the rename that began it.
+	if m.unsaved[key].partner == to && m.oneIn(2) {
+		m.typeSome()
+		m.discardKey(key)
+		m.reviewUnsaved()
+	}
 }
 
 // promoteSome promotes up to three keys, and adjusts some of their values.
 func (m *consoleModel) promoteSome() {
 	from := m.pick(m.dev, m.staging)
 	keys := []string{m.pick(consoleKeys...), m.pick(consoleKeys...), m.pick("POOL", "HOST")}
-	keys = slices.DeleteFunc(keys, func(key string) bool { return m.stored[key] == m.sourceValue(from) })
+	keys = slices.DeleteFunc(keys, func(key string) bool { return m.stored[key] == m.sourceValue(from, key) })
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
 	if len(keys) == 0 {
 		return
 	}
-	m.note("promote", keys, "from", m.sourceValue(from))
+	m.note("promote", keys, "from", from)
 	m.promote(from, keys...)
 	own := intents{}
 	for _, key := range keys {
-		c := intent{base: m.stored[key], to: m.sourceValue(from)}
+		c := intent{base: m.stored[key], to: m.sourceValue(from, key), source: from}
 		switch isTyped := m.escaped[from+"/"+key] || len(keys) == 1 || m.oneIn(3); {
 		case holdsSecret(key) && !isTyped:
 			continue
@@ -437,7 +520,7 @@ func (m *consoleModel) promoteSome() {
 		case isTyped:
 			c.to = fmt.Sprint("p", len(m.log))
 		}
-		if c.to != m.sourceValue(from) {
+		if c.to != m.sourceValue(from, key) {
 			m.note("adjust", key, "to", c.to)
 			m.fill("Value of "+key, strings.TrimPrefix(c.to, secretSide))
 			m.escaped[from+"/"+key] = true
@@ -445,11 +528,15 @@ func (m *consoleModel) promoteSome() {
 		own[key] = c
 	}
 
-	choice := m.pick("Review", "Review", "Review", "Review", "Keep as draft", "Cancel")
+	choice := m.pick("Review", "Review", "Review", "Review", "Keep as draft", "Cancel", "Escape", "Escape")
 	if len(own) == 0 {
 		choice = "Cancel"
 	}
 	m.note("promotion: " + choice)
+	if choice == "Escape" {
+		m.closeDialog()
+		return
+	}
 	m.click(choice)
 	switch choice {
 	case "Review":
@@ -561,13 +648,41 @@ func (m *consoleModel) findConflicts(a *attempt) (keys []string) {
 var secretPlaintext = regexp.MustCompile(regexp.QuoteMeta(secretSide) + `\w+`)
 
 func (m *consoleModel) checkReview(a *attempt, conflicts []string) {
-	got, want := m.reviewed(), describeRows(m.changes(a).rows())
+	rows := m.changes(a).rows()
+	for i, row := range rows {
+		if len(row.From)+len(row.To) > 100_000 {
+			rows[i].From, rows[i].To = largeSide, largeSide
+		}
+	}
+	got, want := m.reviewed(), describeRows(rows)
 	m.note("review of", got)
 	if conflicts != nil {
 		m.t.Fatalf("got the review %q, want conflicts in %q for %q", got, conflicts, want)
 	}
 	if got != secretPlaintext.ReplaceAllString(want, secretSide) {
 		m.t.Fatalf("got the review %q, want %q", got, want)
+	}
+	m.checkComment(m.changes(a))
+}
+
+var (
+	claimedRename    = regexp.MustCompile(`(\w+) to (\w+)`)
+	claimedPromotion = regexp.MustCompile(`Promote from (\S+)`)
+)
+
+// checkComment checks that what the comment of a review suggests is true of its changes.
+func (m *consoleModel) checkComment(changes intents) {
+	comment := m.evalString(control("Comment") + `.value`)
+	for _, claim := range claimedRename.FindAllStringSubmatch(comment, -1) {
+		m.note("comment about a rename")
+		if changes[claim[1]].partner != claim[2] {
+			m.t.Fatalf("got the comment %q, but there is no such rename", comment)
+		}
+	}
+	if claim := claimedPromotion.FindStringSubmatch(comment); claim != nil {
+		if !slices.ContainsFunc(changes.rows(), func(row shownRow) bool { return changes[row.Key].source == claim[1] }) {
+			m.t.Fatalf("got the comment %q, but nothing is promoted from there", comment)
+		}
 	}
 }
 

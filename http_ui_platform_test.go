@@ -201,7 +201,7 @@ func TestConsoleReload(t *testing.T) {
 	}
 	reload()
 	p.waitValue("hunter2")
-	p.waitText("1 unsaved change", "#drafts")
+	p.waitText("DB_PASSWORD", "#drafts")
 	const isCached = `performance.getEntriesByType('resource').find(r => r.name.endsWith('console.css')).transferSize < 1000`
 	if p.evalString(isCached) != "true" {
 		t.Error("the style sheet was downloaded again")

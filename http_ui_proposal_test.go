@@ -287,7 +287,7 @@ func TestConsoleProposalPage(t *testing.T) {
 	p.waitText("DB_POOL", ".form .warning")
 	n.put(t, ns, "db_pool", "21")
 	p.waitText("db_pool has been modified", "#main")
-	p.waitFor(`!query('.decision .primary')`)
+	p.waitFor(`!query('.decision').innerText.includes('Approve')`)
 	p.waitAwaiting("1")
 	p.checkView("outdated proposal")
 	p.click("Reject")
@@ -379,7 +379,7 @@ func TestConsoleApprovalDialog(t *testing.T) {
 	p.visit(proposalPage(n.propose(t, s.ana, ns, `{"OFF":"yes"}`)))
 	p.waitText("OFF", ".diff-list")
 	p.click("Approve")
-	p.waitText("-now", "#dialog .warning")
+	p.waitText("skip the rollout", "#dialog .warning")
 	p.waitInView("#skip label")
 	p.closeDialog()
 
@@ -446,9 +446,10 @@ func TestConsoleGrants(t *testing.T) {
 
 	id := n.propose(t, s.ana, ns, `{"LEVEL":"info"}`)
 	p.waitAwaiting("1")
-	p.click("Revoke ana")
+	s.cluster.putAPIKey("ana-laptop", `{"role":"reader","principal":"ana"}`)
+	p.revoke("ana-laptop")
 	p.waitFor(`query('#checklist a').hash === ` + jsString(proposalPage(id)))
-	p.closeDialog()
+	p.visit("#/-/access")
 
 	p.click("Edit ana")
 	p.fill("May propose and approve changes to", "shop-*")

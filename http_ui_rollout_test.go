@@ -75,10 +75,10 @@ func TestConsoleShowsRollout(t *testing.T) {
 	// A revocation names the instances, which are then locked out.
 	p.visit("#/-/access")
 	p.click("Revoke shop")
-	p.waitText("3 instances run as shop: sh@", "#checklist")
+	p.waitText("3 instances run as shop: sh@", "#instances")
 	p.click("Revoke")
-	p.waitText("Revoked API key shop", "#toast")
-	p.click(ns)
+	p.waitText("Revoked API key shop", "#main:not([inert]) h1")
+	p.visit("#/-/applications/" + ns)
 	p.waitText("Locked out", ".rollout")
 	p.visit("#/")
 	p.waitText("Locked out", ".activity")

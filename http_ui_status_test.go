@@ -170,19 +170,14 @@ func TestConsoleFindings(t *testing.T) {
 	p.checkView("export with warnings")
 	p.closeDialog()
 
-	// Revoke names the passwords in the namespaces that were read, and its lists outlast the confirmation.
-	p.visit("#/-/access")
-	p.click("Revoke ana")
+	// Revoke names the passwords in the namespaces that were read.
+	p.revoke("ana")
 	p.waitText("shop/DB_PASSWORD", "#checklist")
 	p.waitFor(`!$('checklist').innerText.includes('billing')`)
-	p.closeDialog()
-	p.click("Revoke bo")
+	p.revoke("bo")
 	p.waitText("Nothing", "#checklist")
-	p.click("Revoke")
-	p.waitText("Revoked API key bo", "#dialog")
-	p.press("Enter", "Ctrl+Enter")
 	p.waitText("wiki", "#reads")
-	p.closeDialog()
+	p.visit("#/-/access")
 
 	const rowOf = `[...document.querySelectorAll('tbody tr')].find(row => row.innerText.startsWith(%q)).cells[2].innerText`
 	p.waitFor(fmt.Sprintf(rowOf+` !== `+rowOf, "wildcard", "zoe"))

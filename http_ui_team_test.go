@@ -143,13 +143,10 @@ func TestConsoleTeam(t *testing.T) {
 		p.visit(view)
 	}
 
-	p.visit("#/-/access")
-	p.click("Revoke pay-ana")
+	p.revoke("pay-ana")
 	p.waitChecklist("pay-ana|pay-*-dev|pay-api-dev/TOKEN")
-	p.click("Revoke")
-	p.waitText("Revoked", "#dialog h2")
 	s.lead.runSuggested(p.evalString(`$('checklist').querySelector('pre').innerText`), "")
-	p.click("Close")
+	p.visit("#/-/access")
 	s.cluster.waitKeyKnown(anaKey, false)
 	p.waitFor(`!query('tbody').innerText.includes('pay-ana')`)
 
@@ -219,9 +216,9 @@ func TestConsoleTeamLimits(t *testing.T) {
 	token := s.issuer.sign(`{"sub":"7","email":"bo@acme.com","email_verified":true}`)
 	s.send(token, "PATCH", "/api/v1/config/pay-api-dev?seal", `{"TOKEN":"1"}`)
 	s.send(s.leadKey, "PATCH", "/api/v1/config/pay-api-dev?seal", `{"OTHER":"1"}`)
-	p.click("Revoke pay-bo")
+	p.revoke("pay-bo")
 	p.waitChecklist("pay-api-dev/TOKEN")
-	p.closeDialog()
+	p.visit("#/-/access")
 
 	// The server refuses a namespace outside the team, and the form keeps its input.
 	p.allowErrors("403")
@@ -285,13 +282,10 @@ func TestConsoleDemotion(t *testing.T) {
 
 	// The log has the members of a group under their own names.
 	s.cluster.putAPIKey("leads", `{"role":"manager","namespaces":["pay-*"],"issuer":"pods","claims":{"groups":"leads"}}`)
-	p.click("Revoke leads")
+	p.revoke("leads")
 	p.waitChecklist("pay-*")
-	p.closeDialog()
 
-	p.click("Revoke deputy")
-	p.waitChecklist(issued)
-	p.closeDialog()
+	p.visit("#/-/access")
 	for _, tc := range []struct {
 		label, value string
 		isLoss       bool
@@ -305,7 +299,7 @@ func TestConsoleDemotion(t *testing.T) {
 		p.fill(tc.label, tc.value)
 		p.click("Review")
 		p.waitReview()
-		p.waitFor(fmt.Sprint(`!!$('checklist') === `, tc.isLoss))
+		p.waitFor(fmt.Sprint(`$('dialog').innerText.includes('checklist') === `, tc.isLoss))
 		p.closeDialog()
 	}
 
@@ -313,7 +307,9 @@ func TestConsoleDemotion(t *testing.T) {
 	p.choose("Role", "admin")
 	p.click("Review")
 	p.click("Save")
-	p.waitFor(`$('dialog').open && !$('save')`)
+	p.waitChecklist(issued)
+	p.visit("#/-/history")
+	p.click("Checklist for deputy")
 	p.waitChecklist(issued)
 	demoted := s.openSignedIn(s.n, key, "")
 	demoted.waitFor(`$('nav').innerText.includes('History') && !$('nav').innerText.includes('Access')`)

@@ -1,12 +1,13 @@
 // Lists, creates, edits, rotates and revokes API keys.
 
-import {checklistOf, issuedSteps, revoke, showRemaining} from './revoke.js'
+import {revoke, openChecklist} from './revoke.js'
+import {isDemotion} from './changes.js'
 import {review} from './review.js'
-import {ignoreOutage, loadLive} from './store.js'
+import {loadLive} from './store.js'
 import {getList} from './api.js'
-import {button, badge, callout, codeBlock, emptyState, field, filterField, matcher, pagedTable, pageHeader,
+import {button, badge, callout, codeBlock, emptyState, exactFirst, field, filterField, matcher, pagedTable, pageHeader,
   recordCell, openDialog, closeDialog, cancelButton, submitButton, showError} from './components.js'
-import {state, canManageSome, covers, grantsOf, isManager, reaches, roles, teamPatterns, teamPrefixes} from './state.js'
+import {state, canManageSome, grantsOf, isManager, reaches, roles, teamPatterns, teamPrefixes} from './state.js'
 import {matchesPattern, patternsOverlap, namesNamespace} from './services.js'
 import {ago, count, longDate, mono, number, runCommand, runHint, shellWord} from './format.js'
 import {h, fill} from './dom.js'
@@ -69,14 +70,14 @@ export async function accessView(route, signal) {
     kind: 'records', label: 'API keys', growsOnScroll: false,
     columns: ['API key', 'Role', 'Namespaces', 'Last used', 'Expires', h('span.hidden-label', 'Actions')],
     signatureOf: key => key, // each load replaces every row
-    renderRow: key => keyRow(key, unused, () => revoke(key, keys, refresh)),
+    renderRow: key => keyRow(key, unused, () => revoke(key, keys)),
   })
   function draw() {
     const matches = matcher(filter), shown = keys.filter(key => matches(searchable(key)))
-    table.show(shown, emptyState('search', 'No matching API keys'))
+    table.show(exactFirst(shown, filter.value, ({name}) => name), emptyState('search', 'No matching API keys'))
     fill(total, shown.length < keys.length && `${number(shown.length)} of `, count(keys.length, 'API key'))
   }
-  const reload = await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
+  await loadLive(signal, ({action}) => action.startsWith('key.'), async () => {
     const {items, unreadNodes, recordedSince} = await listKeys({}, signal)
     keys = items.sort((a, b) => powerOf(b) - powerOf(a))
     unused = unreadNodes ? 'unknown'
@@ -85,7 +86,6 @@ export async function accessView(route, signal) {
     fill(warning, unreadNodes && callout('warning',
       `An API key may have been used more recently on ${unreadNodes.join(', ')}, which did not report.`))
   })
-  const refresh = () => reload().catch(ignoreOutage) // a manager gets no event about an SSO user
 
   return {title: 'Access', content: [
     pageHeader({
@@ -283,14 +283,6 @@ function bypassedPatterns({role, namespaces, proposes = [], approves = []}) {
   return [...new Set([...proposes, ...approves])].filter(pattern => writable.some(own => patternsOverlap(own, pattern)))
 }
 
-/** Reports whether a manager loses the role, a namespace or a read, and so may have passed on more than they keep. */
-function isDemotion(old, policy) {
-  const isKept = (role, pattern) =>
-    grantsOf(policy).some(grant => covers(grant, pattern) && (role !== 'manager' || grant.role === role))
-  return old?.role === 'manager' &&
-    !grantsOf(old).every(({role, namespaces}) => namespaces.every(pattern => isKept(role, pattern)))
-}
-
 /**
  * Reviews the policy of an API key. old is undefined for a new one. The server keeps its issuer and
  * claims.
@@ -300,9 +292,7 @@ function reviewKey(old, name, policy, onBack) {
   const unchecked = bypassedPatterns(policy)
   const proposals = old && old.principal !== (policy.principal ?? name)
     ? state.proposals.filter(({actor}) => actor === old.principal) : []
-  const checklist = isDemotion(old, policy) && checklistOf(old,
-    listKeys({}).then(({items}) => issuedSteps(old, items.filter(key => key.name !== name))),
-    'has added no current API key or recipient')
+  const hasChecklist = isDemotion(old, policy)
   review({
     title: [old ? 'Change API key ' : 'Create API key ', mono(name)], verb: old ? 'Save' : 'Create',
     notes: [
@@ -312,16 +302,16 @@ function reviewKey(old, name, policy, onBack) {
         ', so it needs no approval there. Narrow the allowed namespaces.'),
       proposals.length > 0 && callout('warning', `${old.principal} has ${count(proposals.length, 'open proposal')}, `,
         'which will no longer count as this API key’s own.'),
-      checklist && checklist.element,
+      hasChecklist && h('p', 'Next you get a checklist of the API keys and recipients that this manager has added.'),
     ],
     request: {
       method: 'PUT', path: '/keys/' + name,
       headers: old ? {'If-Match': old.etag} : {'If-None-Match': '*'}, body: policy,
     },
     onBack, onConflict: old && (() => showConflict(name, policy)),
-    async onSaved(response) {
+    onSaved(response, _request, {revision}) {
       if (!old) showNewKey(response)
-      else if (checklist && !await checklist.isDone) showRemaining(['Changed API key ', mono(name)], checklist.element)
+      else if (hasChecklist) openChecklist(revision)
     },
   })
 }
@@ -368,7 +358,7 @@ function showNewKey(issued, isRotated = false) {
       [' Replace PATTERN with the namespaces that need it, such as ', mono(`'*-dev'`), '.']], command, label)
   }
   openDialog({
-    title, actions, isWide: true,
+    title, actions, isWide: true, isPinned: true,
     body: [
       h('section.stack', {tabindex: -1, 'data-autofocus': true},
         step('Copy it now. It will not be shown again.', issued.key, 'API key')),

@@ -1,4 +1,5 @@
 import {button, copyText, toast} from './components.js'
+import {plainDetail, rewordNotes} from './messages.js'
 import {state, emit, canWrite, encodeKey} from './state.js'
 import {duration, shellQuote} from './format.js'
 import {$, h, fill} from './dom.js'
@@ -36,14 +37,14 @@ const showWaiting = () => fill($('waiting'), slowRequests.size > 0 && `Waiting f
  */
 export async function send(request, {signal, quiet, asText, headers: extra} = {}) {
   const {method = 'GET'} = request, headers = {...request.headers, ...extra}
-  const node = state.health.node || 'the node'
+  const node = state.health.node || 'the node', {apiKey} = state
   const start = performance.now()
   const timer = quiet ? 0 : setTimeout(() => { slowRequests.add(request); showWaiting() }, 1000)
   let response, body
   try {
     response = await fetch('api/v1' + request.path + queryString(request.query), {
       method,
-      headers: {'X-API-Key': state.apiKey, ...headers},
+      headers: {'X-API-Key': apiKey, ...headers},
       body: typeof request.body === 'object' && !(request.body instanceof File) ? JSON.stringify(request.body) : request.body,
       cache: 'no-store',
       redirect: 'manual',
@@ -70,20 +71,13 @@ export async function send(request, {signal, quiet, asText, headers: extra} = {}
       : `A proxy in front of ${node} returned ${status || 'a redirect'} ${statusText}`
     throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }
-  if (status === 401) emit('unauthorized', body.detail)
-  if (ok || status === 304) return {status, headers: response.headers, body}
-  const detail = ownDetails[body.code]?.(body) ?? body.detail ?? `${status} ${statusText}`
+  if (status === 401 && apiKey === state.apiKey) emit('unauthorized', body.detail)
+  if (ok || status === 304) {
+    rewordNotes(body)
+    return {status, headers: response.headers, body}
+  }
+  const detail = body.detail ? plainDetail({...body, status}) : `${status} ${statusText}`
   throw problem({...body.detail && body, detail, status, retryAfter})
-}
-
-// These problems advise a flag or a parameter, where the web UI has a control.
-const ownDetails = {
-  'plaintext-refused': ({key}) => `Plaintext cannot replace a secret, as in ${key ?? 'this change'}. ` +
-    'Turn on Secret, or delete the secret and save that first',
-  'wrong-recipients': ({key}) => `${key ?? 'A secret'} is not encrypted for the recipients of this namespace. ` +
-    'Enter its plaintext, and turn on Secret',
-  'several-documents': ({detail}) =>
-    detail.replace(/.*/, 'The file has several documents. Enter the number of one under Document:'), // a list follows
 }
 
 const polled = new Map() // the last response by URL, oldest first

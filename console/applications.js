@@ -25,25 +25,27 @@ const urgency = program => Object.keys(states).indexOf(program.state)
 const byName = (a, b) => a.name.localeCompare(b.name, 'en', {numeric: true})
 
 /** Renders an instance. stage is its state in a rollout, if the leader has told it. */
-function instanceRow(ns, {name, actor, state, health, isMember, stage, since, until, revision, seen, reason}) {
+function instanceRow(ns, report) {
+  const {name, actor, state, health, isMember, isPast, stage, since, until, revision, seen} = report
   const [label, tone] = stage ? [stage, memberTones[stage]] : states[state] ?? [state]
+  let {reason} = report
   if (stage === 'waiting') reason = '' // it is about another instance, and the card has it
   if (health === 'failing' && (state !== 'failed' || !reason)) reason = 'Health check failed' // not why it waits
   const changes = state === 'failed' && revision > 0 && seen !== revision &&
     h('p.hint', h('a', {href: viewHref('compare', `${ns}@${revision}`, ns)}, 'Changes since'))
   return h('tr',
     h('th', {scope: 'row'}, mono(name), !isMember && h('p.hint', 'reported by ' + actor)),
-    recordCell('State', h('div.row', badge(label, tone),
+    recordCell('State', h('div.row', isPast ? badge('last reported: ' + label) : badge(label, tone),
       h('span.hint', state === 'waiting' && until && !stage ? 'until ' + clockTime(new Date(until)) : ago(since))),
-      label === 'failed' && health === 'ok' && h('p.hint', 'runs its previous settings')),
+      label === 'failed' && health === 'ok' && !isPast && h('p.hint', 'runs its previous settings')),
     recordCell('Revision', revision ? changeLink(ns, revision) : h('span.muted', 'none'), changes),
     recordCell('Reason', reason ? h('p', plainReason(reason)) : h('span.muted', '–')))
 }
 
 /** Creates a table of instances, whose rows keep their elements for as long as they do not change. */
 function instanceTable(ns, label) {
-  const signatureOf = ({id, name, actor, state, health, stage, since, until, revision, seen, reason}) =>
-    JSON.stringify([id, name, actor, state, health, stage, since, until, revision, seen, reason])
+  const signatureOf = ({id, name, actor, state, health, isPast, stage, since, until, revision, seen, reason}) =>
+    JSON.stringify([id, name, actor, state, health, isPast, stage, since, until, revision, seen, reason])
   const {element, show} = pagedTable({
     kind: 'records', label, columns: ['Instance', 'State', 'Revision', 'Reason'], growsOnScroll: false,
     signatureOf, renderRow: program => instanceRow(ns, program),
@@ -93,10 +95,10 @@ const byCondition = (a, b) => conditions.indexOf(conditionOf(a)) - conditions.in
 const maxOpenCards = 5 // unless the user unfolds more
 
 /** Renders where the rollout of a group stands. fold is the button that folds its card, if any. */
-function groupSummary(group, {rollbacks, known, isOpen, fold}) {
+function groupSummary(group, {rollbacks, known, knownAt, isOpen, fold}) {
   const {state, command, layers, allLayers, failing} = group, isLockedOut = state === 'locked-out'
   const isTroubled = !isLockedOut && needsAttention(group), last = rollbacks.findLast(affects(group))
-  const isRolledBack = !!last && !isTroubled && !isLockedOut && isLatest(group, last)
+  const isRolledBack = known && !!last && !isTroubled && !isLockedOut && isLatest(group, last)
   const rollback = last && rollbackCallout(last, isRolledBack, layers.length > 1)
   const badges = statusBadges(isLockedOut ? {lockedOut: [group]} : {groups: [group], known})
   const variables = allLayers && linkButton('Variables', viewHref('variables', allLayers.join()), {kind: 'small'})
@@ -104,6 +106,10 @@ function groupSummary(group, {rollbacks, known, isOpen, fold}) {
     h('span.status', badges, isRolledBack && stateBadge('rolled-back')),
     h('span.grow'), h('span.hint', layerNames(group)), isOpen && variables)
   if (!isOpen) return heading
+  if (!known) {
+    const past = `At ${clockTime(knownAt)}, this group was last known as: ${conditionOf(group).label}.`
+    return [heading, h('p.conclusion', 'Its current state is unknown. ', h('span.muted', past)), rollback]
+  }
   return [
     heading,
     isRolledBack && rollback,
@@ -134,7 +140,7 @@ function groupCard(ns, {actor, command}) {
       kind: 'quiet small', icon: 'chevron', 'aria-expanded': String(isOpen),
       'aria-label': `${command} with ${layerNames(group)}`,
     })
-    const stages = new Map(group.members?.map(({id, state}) => [id, state]))
+    const stages = new Map(view.known ? group.members?.map(({id, state}) => [id, state]) : [])
     const members = isOpen ? view.membersOf(group) : []
     element.classList.toggle('folded', !isOpen)
     patch(summary, groupSummary(group, {...view, isOpen, fold}))
@@ -171,12 +177,16 @@ export async function applicationsView(route, signal) {
   const unknown = h('div.card', emptyState('alert', 'The applications are unknown',
     h('p', 'Instances may be running, but part of the cluster is not responding.')))
   let instances = {items: [], groups: [], lockedOut: [], rollbacks: [], known: true, unreadNodes: null}
+  let knownAt = new Date() // when the leader last told the state of the groups
   let view // what the cards show, apart from their groups
+
+  const isKnown = () => instances.known !== false && state.health.status !== 'not-ready'
 
   async function load() {
     const next = await loadInstances(ns), {groups, lockedOut, rollbacks} = instances
     const stoppedOf = groups => groups.filter(needsAttention).map(({state, outage}) => [state, outage]).join()
     instances = next.known === false ? {...next, groups, lockedOut, rollbacks} : next // a new leader has none yet
+    if (isKnown()) knownAt = new Date()
     if (stoppedOf(groups) !== stoppedOf(instances.groups)) pollFailures() // so that the notice agrees
     draw()
     patch(warning,
@@ -187,9 +197,10 @@ export async function applicationsView(route, signal) {
 
   function draw() {
     const groups = [...instances.groups, ...instances.lockedOut.map(group => ({...group, state: 'locked-out'}))]
-    const isCrowded = groups.length > maxOpenCards, {known} = instances
+    const isCrowded = groups.length > maxOpenCards, known = isKnown()
     if (isCrowded) groups.sort(byCondition)
-    const programs = withDistinctNames(instances.items), byActor = Map.groupBy(programs, ({actor}) => actor)
+    const programs = withDistinctNames(instances.items).map(program => ({...program, isPast: !known}))
+    const byActor = Map.groupBy(programs, ({actor}) => actor)
     const membersOf = group => byActor.get(group.actor)?.filter(program => isMemberOf(program)(group)) ?? []
     // Those of this namespace are as recent as the verdicts. The others may be in a group's other layers.
     const own = instances.rollbacks ?? []
@@ -203,12 +214,11 @@ export async function applicationsView(route, signal) {
       group.command, group.actor, layerNames(group), conditionOf(group).label, membersOf(group).map(({name}) => name),
     ].join(' ')))
     const notable = shown.length > maxOpenCards ? shown.filter(group => !conditionOf(group).isCalm) : shown
-    view = {rollbacks, known, isCrowded, membersOf, unfolded: notable.slice(0, maxOpenCards), redraw: draw}
+    view = {rollbacks, known, knownAt, isCrowded, membersOf, unfolded: notable.slice(0, maxOpenCards), redraw: draw}
     for (const group of shown) cards.get(idOf(group))?.show(group, view)
     list.show(shown)
-    const isKnown = known && !state.health.isSilent
     patch(summary, isCrowded &&
-      [h('span', describeGroups(groups, isKnown)), h('span.status', statusBadges({...instances, others: []}))])
+      [h('span', describeGroups(groups, known)), h('span.status', statusBadges({...instances, others: []}))])
 
     const rest = outside(groups, programs).sort((a, b) => urgency(a) - urgency(b) || byName(a, b))
     const shownRest = rest.filter(({name, actor, state}) => matches(`${name} ${actor} ${state}`))
@@ -221,7 +231,7 @@ export async function applicationsView(route, signal) {
     const present = [shown.length > 0 && groupsPart, shownRest.length > 0 && othersPart].filter(Boolean)
     const hasOnlyCalmGroups = isCrowded && conditionOf(groups[0]).isCalm
     if (hasOnlyCalmGroups && rest[0]?.state === 'failed') present.reverse()
-    const isListComplete = known !== false && !instances.unreadNodes && !state.health.isSilent
+    const isListComplete = known && !instances.unreadNodes
     if (!present.length) present.push(filter.value ? noMatch : isListComplete ? empty : unknown)
     renderList(parts, present, part => part, part => part)
     toolbar.hidden = groups.length + rest.length <= maxOpenCards && !filter.value
@@ -240,7 +250,7 @@ export async function applicationsView(route, signal) {
     }
   }
   await load()
-  on('failures', draw, signal)
+  on('failures status', draw, signal)
   poll()
   return {
     title: 'Applications of ' + ns,

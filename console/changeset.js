@@ -10,10 +10,14 @@ import {isSealed} from './services.js'
  * @property {string} type           also of a secret
  * @property {boolean} [isSecret]    whether the node is to encrypt it
  * @property {string} [expires]      as typed, for parseExpiry; it applies only with isSecret
+ * @property {boolean} [isLost]      whether a reload has dropped the value, which must be entered again
+ * @property {string} [lostName]     the new key of a rename that it has dropped too
+ * @property {string} [promotedFrom] the namespace that it was promoted from
  * @property {{ns: string, key: string, revision: number}} [temporary]  the temporary value that it was promoted from
  *
  * @typedef {object} Change  It is replaced, and never modified.
- * @property {?import('./state.js').Entry} base  what the user saw at the first keystroke, or accepted in a conflict
+ * @property {?import('./state.js').Entry} [base]  what the user saw at the first keystroke, or accepted in a
+ *   conflict. A reload can drop it along with the value.
  * @property {?Value} to      null deletes
  * @property {string} [pair]  the other key of a rename
  * @property {boolean} [restates]  whether it repeats a temporary value, and so decides how long that lasts
@@ -23,13 +27,18 @@ import {isSealed} from './services.js'
 export const isSame = (a, b) => a?.value === b?.value && a?.type === b?.type
 
 /** An empty secret keeps the stored value. @param {Change} change */
-export const isUnchanged = ({base, to, restates}) => to?.isSecret ? !to.value : !restates && isSame(base, to)
+export const isUnchanged = ({base, to, restates}) =>
+  !to?.isLost && (to?.isSecret ? !to.value : !restates && isSame(base, to))
+
+/** Counts changes, and a rename as one. @param {[string, Change][]} changes */
+export const countChanges = changes => changes.filter(([, {to, pair}]) => to || !pair).length
 
 /** Changes to one namespace that are saved as one revision, with the input of their review. */
 export class ChangeSet {
   /** @type {Map<string, Change>} It includes those that were typed back, which still hold their base. */
   changes
-  comment = ''
+  /** @type {string | undefined} Only what the user has typed. See suggestionMark in review.js. */
+  comment
   duration = ''
   isProposal = false
 
@@ -54,7 +63,7 @@ export class ChangeSet {
       if (change) this.changes.set(key, change)
       else this.changes.delete(key)
     }
-    if (!this.changes.size) Object.assign(this, {comment: '', duration: '', isProposal: false})
+    if (!this.changes.size) Object.assign(this, {comment: undefined, duration: '', isProposal: false})
     if (sets.get(this.ns) === this) notify()
   }
 
@@ -62,7 +71,7 @@ export class ChangeSet {
 
   /** Adds the changes of another set, which replace those to the same keys. @param {ChangeSet} other */
   merge(other) {
-    this.comment ||= other.comment
+    this.comment ??= other.comment
     this.duration ||= other.duration
     this.isProposal ||= other.isProposal
     this.put(other.changes)
@@ -131,7 +140,32 @@ function notify() {
   emit('drafts')
 }
 
-const hasSecret = change => change?.to?.isSecret || isSealed(change?.to?.value) || isSealed(change?.base?.value)
+/** @param {Change} change */
+const holdsSecret = ({base, to}) => !!to && (to.isSecret || isSealed(base?.value) && !isSealed(to.value))
+
+/** @param {Change} change */
+const isLarge = ({base, to}) => (base?.value.length ?? 0) + (to?.value.length ?? 0) > 1e5
+
+/**
+ * Returns what a reload keeps of a set. A secret leaves its name, so that the other changes are not saved
+ * without it, and with dropsLarge so does a large value.
+ * @param {ChangeSet} set
+ */
+function storedForm(set, dropsLarge) {
+  const changes = [...set.changes].flatMap(([key, change]) => {
+    const other = set.changes.get(change.pair) ?? change
+    const [source, edit] = change.to ? [other, change] : [change, other] // they differ in a rename
+    const isSecret = holdsSecret(edit), isTooLarge = dropsLarge && [source, edit].some(isLarge)
+    if (!isSecret && !isTooLarge) return [[key, change]]
+    if (isUnchanged(edit)) return []
+    const to = {value: '', type: (edit.to ?? source.base).type, isSecret, expires: edit.to?.expires, isLost: true}
+    // Plaintext that becomes a secret may be that secret.
+    const dropsBase = isTooLarge || source.base && !isSealed(source.base.value)
+    if (dropsBase) return change === source ? [[key, {to: {...to, lostName: change.pair}}]] : []
+    return [[key, change === edit ? {...change, to} : change]]
+  })
+  return {...set, changes}
+}
 
 /**
  * Keeps everything but secrets for a reload, unless the user has signed out. Browsers write session
@@ -140,18 +174,17 @@ const hasSecret = change => change?.to?.isSecret || isSealed(change?.to?.value) 
  */
 function store() {
   if (owner === undefined) return
-  const withoutSecrets = set => ({
-    ...set,
-    changes: [...set.changes].filter(([, change]) => !hasSecret(change) && !hasSecret(set.changes.get(change.pair))),
-  })
   delete tabStorage.unsaved
-  if (!tabStorage.apiKey) return
-  try {
-    tabStorage.unsaved = JSON.stringify({
-      actor: owner, sets: pendingSets().map(withoutSecrets).filter(({changes}) => changes.length > 0),
-      imports: [...importDrafts].filter(([, {isSecret}]) => !isSecret),
-    })
-  } catch {} // over quota
+  if (tabStorage.apiKey === '') return
+  for (const dropsLarge of [false, true]) {
+    try {
+      tabStorage.unsaved = JSON.stringify({
+        actor: owner, sets: pendingSets().map(set => storedForm(set, dropsLarge)),
+        imports: [...importDrafts].filter(([, {isSecret, value}]) => !isSecret && !(dropsLarge && value.length > 1e5)),
+      })
+      return
+    } catch {} // over quota
+  }
 }
 addEventListener('pagehide', store)
 addEventListener('visibilitychange', () => document.hidden && store()) // a discarded tab gets no pagehide

@@ -1,5 +1,5 @@
 import {on, emit, href, viewHref} from './state.js'
-import {isProduction, isSpelledIn} from './services.js'
+import {isProduction, isSpelledIn, variableName} from './services.js'
 import {count, number} from './format.js'
 import {$, h, fill, query, renderList} from './dom.js'
 
@@ -98,6 +98,19 @@ export const filterField = (label, oninput) =>
 export function matcher(field) {
   const words = field.value.toLowerCase().split(/\s+/).filter(Boolean)
   return (text, key = '') => words.every(word => text.toLowerCase().includes(word) || isSpelledIn(key, word))
+}
+
+/** Returns a function that reports whether a key is the one that a text names, in any spelling. */
+export function exactMatcher(text) {
+  const word = text.trim(), variable = variableName(word)
+  return key => !!word && Math.abs(key.length - word.length) <= 1 && variableName(key) === variable
+}
+
+/** Moves the items that a text names exactly to the front. */
+export function exactFirst(items, text, keyOf) {
+  const isExact = exactMatcher(text), {true: exact = [], false: others = []} =
+    Object.groupBy(items, item => String(isExact(keyOf(item))))
+  return [...exact, ...others]
 }
 
 /** Creates a dropdown menu of buttons and links. */
@@ -261,16 +274,19 @@ function ignoreEarlierGesture(form) {
 
 /**
  * Opens the modal dialog, or replaces its content. ns is the namespace that it changes. onSubmit
- * runs when the user presses Enter or the submit button.
- * @param {{title: any, ns?: string, body: any, actions: any, onSubmit?: Function, isWide?: boolean}} dialog
+ * runs when the user presses Enter or the submit button. A pinned dialog shows something that cannot be
+ * shown again, so only its buttons close it.
+ * @param {{title: any, ns?: string, body: any, actions: any, onSubmit?: Function, isWide?: boolean,
+ *   isPinned?: boolean}} dialog
  */
-export function openDialog({title, ns = '', body, actions, onSubmit = closeDialog, isWide}) {
+export function openDialog({title, ns = '', body, actions, onSubmit = closeDialog, isWide, isPinned = false}) {
   const dialog = $('dialog')
   const form = h('form', {onsubmit: event => { event.preventDefault(); onSubmit() }, oninput: () => emit('dialog')},
     h('div.dialog-header', h('h2', {id: 'dialog-title'}, title), productionBadge(ns)),
     h('div.dialog-body', body), h('p.error', {id: 'dialog-status', role: 'alert'}), h('div.dialog-actions', actions))
   ignoreEarlierGesture(form)
-  dialog.oncancel = () => emit('dialog')
+  dialog.oncancel = event => isPinned ? event.preventDefault() : emit('dialog')
+  dialog.setAttribute('closedby', isPinned ? 'none' : 'closerequest')
   dialog.classList.toggle('wide', !!isWide)
   dialog.classList.toggle('production', isProduction(ns))
   dialog.replaceChildren(form)
@@ -281,6 +297,12 @@ export function openDialog({title, ns = '', body, actions, onSubmit = closeDialo
   emit('dialog')
   return form
 }
+
+export const isDialogPinned = () => $('dialog').matches('[open][closedby=none]')
+
+// A browser without closedby lets a second Escape close the dialog, whatever oncancel does.
+addEventListener('keydown', event => { if (event.key === 'Escape' && isDialogPinned()) event.preventDefault() })
+addEventListener('beforeunload', event => { if (isDialogPinned()) event.preventDefault() })
 
 export function closeDialog() {
   const wasOpen = $('dialog').open
@@ -313,11 +335,21 @@ export function lastingToast(...content) {
   return element
 }
 
-/** Shows an error where the user is looking: in the open dialog, or else as a toast. */
-export function showError(text) {
-  if ($('dialog').open) fill($('dialog-status'), text)
-  else toast(text)
+/**
+ * Shows an error where the user is looking: in the open dialog, or else as a toast. It goes once its cause
+ * may have, because the user has changed their input or the page, or the node is back.
+ */
+export function showError(...content) {
+  const error = h('span.passing-error', content)
+  if ($('dialog').open) fill($('dialog-status'), error)
+  else toast(error)
 }
+
+function clearErrors() {
+  for (const box of document.querySelectorAll(':is(#dialog-status, #toast):has(.passing-error)')) fill(box)
+}
+addEventListener('input', clearErrors, {capture: true})
+on('route recovered', clearErrors)
 
 export async function copyText(text) {
   if (navigator.clipboard) {

@@ -21,7 +21,7 @@
 //   proposal.js      one proposal, and approving or rejecting it
 //   cluster.js       the status of the nodes
 //   access.js        API keys
-//   revoke.js        revoking an API key
+//   revoke.js        revoking an API key, and the checklist that follows
 //   promote.js       promoting settings to another environment
 //   proposals.js     the list of open proposals
 //   tables.js        parts that several views share
@@ -49,6 +49,7 @@
 //   router.js        URLs and switching views
 //   store.js         loading data and keeping it current
 //   api.js           the API client and the request bar
+//   messages.js      the server's messages in the terms of the web UI
 //   diff.js          diffs and three-way merge
 //   duration.js      the duration picker for temporary changes
 //   textarea.js      a text area for values of any size
@@ -64,7 +65,8 @@
 //   browser.js       the check for a browser that is too old
 import {onKeyDown, ignoreComposition} from './keyboard.js'
 import {startShell} from './shell.js'
-import {takeLinkedKey, warnAboutHistory, incompleteLink, showSignIn, hideSignIn, keepLogin, finishSSO} from './signin.js'
+import {takeLinkedKey, warnAboutHistory, incompleteLink, showSignIn, hideSignIn, keepLogin, dropRejectedLogin,
+  finishSSO} from './signin.js'
 import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
@@ -89,13 +91,14 @@ const {compareView} = lazy('./compare.js')
 const {searchView} = lazy('./search.js')
 const {proposalView} = lazy('./proposal.js')
 const {accessView} = lazy('./access.js')
+const {checklistView} = lazy('./revoke.js')
 const {importView} = lazy('./import.js')
 
 Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
   compare: compareView, search: searchView, cluster: clusterView, access: accessView, import: importView,
   applications: applicationsView, variables: variablesView, sharing: sharingView, secrets: secretsView,
-  proposals: proposalsView, proposal: proposalView,
+  proposals: proposalsView, proposal: proposalView, checklist: checklistView,
 })
 
 const isSignedIn = () => !!state.apiKey && !!state.me.role && !$('signin')
@@ -129,7 +132,7 @@ async function start() {
     state.me = whoami.body
   } catch (error) {
     if (error.status === undefined || error.status === 401 || $('signin')) throw error // shown in the sign-in form
-    toast(error.detail)
+    showError(error.detail)
     return setTimeout(start, 2000)
   }
   keepLogin()
@@ -146,7 +149,7 @@ function finishLoading() {
   poll()
   const modules = [
     'setting', 'history', 'applications', 'variables', 'sharing', 'compare', 'search', 'import', 'promote', 'help',
-    'proposal',
+    'proposal', 'revoke',
   ]
   for (const name of modules) import(`./${name}.js`)
 }
@@ -158,7 +161,7 @@ function poll() {
 
 on('unauthorized', detail => {
   disconnect()
-  showSignIn(detail, signIn)
+  showSignIn(detail && (dropRejectedLogin() || detail), signIn)
 })
 on('reload', () => navigate({force: true}))
 on('changes', events => { // a past revision may hold a value that has just been redacted

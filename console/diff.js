@@ -124,6 +124,7 @@ export function diff(from, to, {isWhole = false, isCompact = false} = {}) {
   const [oldType, newType] = [from, to].map(entry => entry && typeOf(entry))
   const retyped = from && to && oldType !== newType &&
     h('span.muted', ` ${typeName(oldType ?? 'another type')} → ${typeName(newType)}`)
+  if (to?.isSummary && old?.length > 2000) old = old.slice(0, 2000) + '…' // the rest would take seconds to lay out
   if (isShort(old) && isShort(now) || to?.isSummary) {
     const added = isSealed(to?.value) ? 'added ' : 'new ' // a secret may be a copy of an old one
     return h('span.inline-diff',
@@ -155,6 +156,10 @@ export function diff(from, to, {isWhole = false, isCompact = false} = {}) {
 export const mayLeak = (key, ...entries) =>
   entries.some(entry => entry && !entry.isSummary && !entry.isRedacted && mayBePassword(key, entry.value))
 
+/** Renders a value if it is short and no password. */
+export const briefValue = (key, entry) =>
+  isShort(displayed(entry)) && !mayLeak(key, entry) && h('span.mono', shortValue(displayed(entry)))
+
 /**
  * Like diff, but a possible password or a very large value appears only on request. label names the
  * change for screen readers.
@@ -168,12 +173,15 @@ export function maskedDiff(key, from, to, label = key) {
     mask.replaceWith(shown)
     shown.focus({preventScroll: true})
   }
-  const mask = h('span.inline-diff.masked', h('span.muted', !from ? 'new ' : to ? 'changed ' : 'deleted '),
+  const becomesSecret = from && (to?.isSummary || isSealed(to?.value)) // that side has nothing to hide
+  const mask = h('span.inline-diff.masked',
+    !becomesSecret && h('span.muted', !from ? 'new ' : to ? 'changed ' : 'deleted '),
     isLarge ? button('Show diff', reveal, {kind: 'small', 'aria-label': 'Show diff: ' + label})
       : button('•••••• Show', reveal, {
         kind: 'small', 'aria-label': 'Show value: ' + label,
         title: 'Hidden because it may be a password. It is not encrypted.',
-      }))
+      }),
+    becomesSecret && [h('span.muted', ' → '), h('ins', displayed(to))])
   return mask
 }
 

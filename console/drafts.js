@@ -7,12 +7,15 @@ import {typeError, validateKey} from './rules.js'
 import {renameCounterpart, loadReverts, revertOf} from './store.js'
 import {batchRequest, getEntry, getEntries, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
-import {button, callout, productionBadge, openDialog, closeDialog, cancelButton, submitButton} from './components.js'
-import {ChangeSet, changesIn, pendingSets, pendingChange, isSame} from './changeset.js'
+import {button, callout, firstFew, productionBadge, openDialog, closeDialog, cancelButton,
+  submitButton} from './components.js'
+import {ChangeSet, changesIn, pendingSets, pendingChange, isSame, countChanges} from './changeset.js'
 import {state, on, canEdit, canWrite, watchUser, href} from './state.js'
-import {isSealed, recipientsKey} from './services.js'
+import {isSealed, recipientsKey, variableName} from './services.js'
 import {count, listKeys, mono} from './format.js'
 import {$, h, patch} from './dom.js'
+
+const lostKeys = changes => changes.filter(([, {to}]) => to?.isLost).map(([key]) => key)
 
 on('drafts route', drawBar)
 drawBar()
@@ -20,15 +23,23 @@ drawBar()
 function drawBar() {
   const sets = pendingSets().filter(({ns}) => canEdit(ns))
   patch($('drafts'), sets.map(({ns, pending}) => h('div.action-bar', {'data-ns': ns},
-    h('span', h('b', count(pending.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, pending[0][0])}, ns),
-      ' ', productionBadge(ns)),
+    h('span', h('b', count(countChanges(pending), 'unsaved change')), ' in ',
+      h('a.mono', {href: href(ns, pending[0][0])}, ns), ' ', productionBadge(ns), lostNotice(ns, pending)),
     button('Discard…', () => confirmDiscard(changesIn(ns)), {'aria-label': 'Discard changes in ' + ns}),
     button('Review', () => reviewDrafts(ns).catch(error => showRejection(ns, error)),
       {kind: 'primary', 'aria-label': 'Review changes in ' + ns}))))
 }
 
+/** Links to the changes whose values a reload has dropped. */
+function lostNotice(ns, changes) {
+  const keys = lostKeys(changes), limit = 3
+  const link = (key, i) => [i > 0 && ', ', h('a.mono', {href: href(ns, key)}, key)]
+  return keys.length > 0 && h('p.hint.warning', 'Enter ', keys.slice(0, limit).map(link),
+    keys.length > limit && ` and ${keys.length - limit} more`, ' again before you save.')
+}
+
 const confirmDiscard = (/** @type {ChangeSet} */ set) => openDialog({
-  title: [`Discard ${count(set.pending.length, 'unsaved change')} in `, mono(set.ns)],
+  title: [`Discard ${count(countChanges(set.pending), 'unsaved change')} in `, mono(set.ns)],
   body: h('p', mono(set.pending.map(([key]) => key).join(', '))),
   actions: [cancelButton(), submitButton('Discard', {kind: 'primary danger'})],
   onSubmit() {
@@ -112,6 +123,27 @@ async function findTemporary(changes) {
   return promoted.filter((_, i) => !kept[i]).map(([key]) => key)
 }
 
+/** Describes changes that include a rename, or that are all from one promotion. */
+function suggestComment(changes) {
+  const renames = changes.filter(([, {to, pair}]) => to && pair).map(([key, {pair}]) => `${pair} to ${key}`)
+  const others = changes.filter(([, {pair}]) => !pair)
+  if (renames.length) {
+    return 'Renamed ' + (renames.join(', ').length > 300 ? count(renames.length, 'setting') : renames.join(', ')) +
+      (others.length ? ', and changed ' + count(others.length, 'other setting') : '')
+  }
+  const [source, ...rest] = new Set(others.map(([, {to}]) => to?.promotedFrom))
+  return source && !rest.length ? 'Promote from ' + source : ''
+}
+
+/** Warns about new keys of which applications get only one. The server allows that, because a file may have both. */
+function twinNotes(changes) {
+  const added = new Set(changes.filter(([, {base, to}]) => !base && to).map(([key]) => key))
+  const hidden = [...added]
+    .filter(key => /^\d|\W/.test(key) && key !== variableName(key) && added.has(variableName(key)))
+  return firstFew(hidden, key => callout('warning', mono(key), ' and ', mono(variableName(key)),
+    ' are the same setting, and applications get only the latter as a variable. Discard one.'))
+}
+
 /**
  * Reviews sets of one namespace as one batch, after resolving any conflicts. It throws if a value is
  * invalid.
@@ -119,6 +151,9 @@ async function findTemporary(changes) {
  */
 export async function reviewChanges(sets, plan = {}) {
   const {ns} = sets[0], changes = combine(sets), reviewed = sets.map(set => [...set.changes]), all = [...changes]
+  if (lostKeys(all).length) {
+    throw problem({detail: `The new value of ${listKeys(lostKeys(all))} was not kept. Enter it again, or discard it.`})
+  }
   for (const [key, {to}] of changes) {
     const error = validateKey(key).error || to && (typeError(to) || expiryError(to))
     if (error) throw problem({detail: `${key}: ${error}`})
@@ -130,8 +165,8 @@ export async function reviewChanges(sets, plan = {}) {
     ({value, type, ...isSecret && {seal: true, ...expires && {expires: parseExpiry(expires)}}})
   return reviewBatch(ns, {
     ...plan,
-    title: [`Review ${count(changes.size, 'change')} to `, mono(ns)],
-    input: inputHolder(sets),
+    title: [`Review ${count(countChanges(all), 'change')} to `, mono(ns)],
+    input: inputHolder(sets), suggestedComment: suggestComment(all), notes: [plan.notes, twinNotes(all)],
     request: batchRequest(ns, all.map(([key, {base, to, restates}]) =>
       [key, {...to ? toBatch(to) : {delete: true}, ifRevision: base?.revision ?? 0, ...restates && {restate: true}}])),
     verb: deletions === changes.size ? 'Delete' : 'Save',
@@ -140,15 +175,15 @@ export async function reviewChanges(sets, plan = {}) {
     mapRow(row) {
       // Along with secrets, the server stores the recipients that follow from the sharing rules.
       if (row.key === recipientsKey && !changes.has(row.key)) return null
-      const to = changes.get(row.key)?.to
-      return to?.isSecret ? {...row, to: secretSummary(to.value, to.type, plannedExpiry(row))} : row
+      const {to, pair} = changes.get(row.key) ?? {}
+      return {...row, pair, ...to?.isSecret && {to: secretSummary(to.value, to.type, plannedExpiry(row))}}
     },
     onStale: error => resolveConflicts(sets, plan, error),
-    onCommit() { // the user may have typed on while the request was in flight
+    onCommit(result, sent) { // the user may have typed on while the request was in flight
       for (const [i, set] of sets.entries()) {
         set.drop(reviewed[i].filter(([key, change]) => set.changes.get(key) === change).map(([key]) => key))
       }
-      plan.onCommit?.()
+      plan.onCommit?.(result, sent)
     },
   })
 }

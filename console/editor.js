@@ -4,13 +4,13 @@ import {reviewDrafts, explainRejection} from './drafts.js'
 import {describeSecret, expiryError} from './secrets.js'
 import {parseExpiry} from './time.js'
 import {typeError, rangeError} from './rules.js'
-import {largeTextArea} from './textarea.js'
+import {largeTextArea, normalize} from './textarea.js'
 import {formatJSON, restoreLineEndings} from './diff.js'
 import {button, linkButton, callout, secretTools, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
-import {changesIn, pendingChange, isUnchanged} from './changeset.js'
+import {changesIn, pendingChange, isUnchanged, countChanges} from './changeset.js'
 import {on, href} from './state.js'
-import {isSealed, readLabel, typeOf, recipientsKey, variableName} from './services.js'
+import {isSealed, readLabel, typeOf, namesNamespace, recipientsKey, variableName} from './services.js'
 import {byteSize, describeExpiry, exactDuration, isBooleanText, markInvisible, mono, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -40,11 +40,24 @@ function listControl(value, choices, oninput) {
 /** @returns {Control} */
 export function textControl(value, isFile, onInput) {
   const area = largeTextArea(value, onInput)
+  let edited, restored // the last result, because a large value is read several times for each keystroke
+  let keepsEndings = true // unless a text without carriage returns has been pasted over all of it
   area.field.classList.toggle('file', isFile)
+  area.field.onpaste = ({clipboardData}) => {
+    const {selectionStart, selectionEnd, textLength} = area.field
+    if (selectionEnd - selectionStart < textLength) return
+    keepsEndings = clipboardData.getData('text').includes('\r')
+    edited = undefined
+  }
   return {
     element: area.element,
     input: area.field,
-    get value() { return restoreLineEndings(value, area.value) },
+    get value() {
+      if (edited === area.value) return restored
+      edited = area.value
+      restored = keepsEndings || edited === normalize(value) ? restoreLineEndings(value, edited) : edited
+      return restored
+    },
     set value(text) { area.value = text },
   }
 }
@@ -94,7 +107,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     value: wasSecret || prefersSecret ? '' : original?.value ?? '', type: original ? typeOf(original) : newType,
     isSecret: wasSecret || prefersSecret,
   }
-  let control, isFitted, debounce
+  let control, isFitted
   // Until the user has chosen, Secret follows the input.
   let isSecretChosen = initial.isSecret || initial.value !== (original?.value ?? '')
 
@@ -139,7 +152,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     const fitted = !wantsText && !secret.checked && fittedControl({value, type: type.value}, rules, update)
     const isFile = value.includes('\n') || !['string', 'text', 'number', 'bool'].includes(type.value)
     isFitted = !!fitted
-    control = fitted || textControl(value, isFile, onTyping)
+    control = fitted || textControl(value, isFile, update)
     control.input.dataset.autofocus = ''
     control.input.onkeydown = event => { // a stray newline would corrupt a one-line value
       const isOneLine = !isFile && !control.value.includes('\n') && event.target.matches('textarea')
@@ -150,25 +163,20 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
     fill(controlBox, control.element)
   }
 
-  function onTyping() {
-    clearTimeout(debounce)
-    if (!control.input.matches('.large') || !self.change) return update() // the first keystroke fixes the base
-    debounce = setTimeout(update, 300)
-    reviewButton.disabled = false // submit validates
-  }
-
   const expiryText = () => secret.checked ? expires.value.trim() : ''
 
   /** Returns the input as a change. @returns {import('./changeset.js').Change} */
   function toChange() {
     const to = {value: control.value, type: type.value, isSecret: secret.checked, expires: expiryText()}
-    const keepsOriginal = pair && original && to.isSecret && !to.value
+    const keepsOriginal = pair && original && to.isSecret && !to.value && !change.to.isLost
     if (keepsOriginal) return {base, pair, to: {value: original.value, type: original.type}}
     return {base, pair, to: to.value === change?.to.value ? {...change.to, ...to} : to}
   }
 
-  const findError = ({value, type, isSecret = false}) =>
-    typeError({value, type, isSecret}) || !isSecret && rangeError(value, rules)
+  const findError = ({value, type, isSecret = false, isLost = false, lostName = ''}) =>
+    isLost ? `The reload has dropped this ${isSecret ? 'secret' : 'change'}` +
+      `${lostName && ', and the rename to ' + lostName}. Enter it again, or discard it`
+      : typeError({value, type, isSecret}) || !isSecret && rangeError(value, rules)
 
   /** Reports whether the editor is untouched, and its empty value cannot be saved. */
   const isIdle = () => !self.change && !control.value && !!findError(toChange().to)
@@ -188,7 +196,7 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   /** Updates the messages and buttons, and reports whether the input is valid. */
   function validate() {
     const {value} = control, isSecret = secret.checked, current = toChange()
-    const others = set.pending.filter(([other]) => other !== key).length
+    const others = countChanges(set.pending.filter(([other]) => other !== key))
     const isSkipped = isUnchanged(current) || isIdle()
     const error = isSkipped || isSealed(current.to.value) ? '' : findError(current.to)
     const invisible = value.includes('\n') || value.length > 1000 ? []
@@ -214,7 +222,9 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
 
   function update() {
     const isNewText = key !== recipientsKey && !isFitted && control.value !== original?.value
-    if (!isSecretChosen) secret.checked = isNewText && looksLikePassword(key, control.value)
+    const {length} = control.value, lastLength = (self.change?.to ?? initial).value.length
+    const isKeystrokeInLarge = length > 1e5 && Math.abs(length - lastLength) === 1 // the check would slow typing
+    if (!isSecretChosen && !isKeystrokeInLarge) secret.checked = isNewText && looksLikePassword(key, control.value)
     if (self.change || !isUnchanged(toChange())) {
       self.change = toChange()
       set.put([[key, self.change]])
@@ -224,7 +234,6 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   }
 
   async function submit() {
-    clearTimeout(debounce)
     self.include()
     if (validate()) await reviewDrafts(ns).catch(error => fill(rejection, explainRejection(ns, error)))
   }
@@ -248,6 +257,9 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   drawControl()
   validate()
   on('drafts', () => self.element.isConnected && validate(), signal)
+  on('recovered', () => fill(rejection), signal)
+  const mayAddRecipient = event => event.namespace === namesNamespace || event.key === recipientsKey
+  on('changes', events => events.some(mayAddRecipient) && fill(rejection), signal)
   return self
 }
 

@@ -3,6 +3,7 @@ import {h} from './dom.js'
 
 export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is slow to start
 export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
+export const sentence = text => text[0].toUpperCase() + text.slice(1) + '.'
 export const mono = text => h('span.mono', text)
 export const isBooleanText = value => value === 'true' || value === 'false'
 export const typeName = type =>

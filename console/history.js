@@ -3,21 +3,22 @@
 import {noAccess, namespaceHeader} from './tables.js'
 import {timeline} from './timeline.js'
 import {approverOf, eventDiff, policyDiff, changesRecipients, recipientChanges, recipientsDiff, revokedName,
-  describeTrimmed} from './changes.js'
+  endsAccess, describeTrimmed} from './changes.js'
 import {downloadFile} from './export.js'
 import {undo, revertNotice} from './actions.js'
 import {stateBadge} from './verdict.js'
 import {loadNames, settingName} from './secrets.js'
 import {replaceHash} from './router.js'
-import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
-import {quiet, configPath, get, getAll, getList, ifMissing, problem} from './api.js'
+import {loadLive, addOldTypes, groupByRevision, eventCount, isConfigEvent, isRedaction,
+  subjectOf} from './store.js'
+import {quiet, configPath, get, getAll, getList, findNote, problem} from './api.js'
 import {button, badge, callout, emptyState, filterField, pageHeader, revisionLink, toast} from './components.js'
 import {parseTime} from './time.js'
-import {state, on, canRead, canEdit, href, viewHref, refOf} from './state.js'
+import {state, on, canRead, canEdit, canManageSome, href, viewHref, refOf} from './state.js'
 import {changesExpiry, isProduction, isReencryption, sharingRuleOf, namesNamespace, overrideComment,
   rollbackComment, isOverrideComment, isRollbackComment, isTemporaryComment, withoutTemporaryMark, apiKeyOfComment,
   withoutAPIKeyMark} from './services.js'
-import {ago, count, linkify, mono, number} from './format.js'
+import {ago, count, linkify, mono, number, sentence} from './format.js'
 import {h, fill, patch, query, renderList} from './dom.js'
 
 const pageSize = 60 // revisions
@@ -78,29 +79,32 @@ function queryOf({when}, {isLastHour, actor, namespaces, from, to}) {
   }
 }
 
+/** Returns the notes on the first page of the audit log about the namespaces that it does not cover. */
+const scopeOf = page => ({unmatched: findNote(page, 'no-match'), restricted: findNote(page, 'restricted')})
+
 /** Lists up to limit revisions, newest first. A large one includes only a few of its events. */
 async function listChanges(ns, query, limit, options) {
   const events = []
-  let cursor = '', changes, trimmed
+  let cursor = '', changes, trimmed, first
   do {
-    const response = await get(auditPath(ns), {limit: 400, each: maxInline, ...query, cursor}, options)
-      .catch(ifMissing(null))
-    events.push(...response?.body.items ?? [])
-    cursor = response?.body.pagination.nextCursor
-    trimmed = response?.body.trimmed
+    const {body} = await get(auditPath(ns), {limit: 400, each: maxInline, ...query, cursor}, options)
+    events.push(...body.items)
+    first ??= body
+    cursor = body.pagination.nextCursor
+    trimmed = body.trimmed
     changes = groupByRevision(events)
   } while (cursor && changes.length <= limit)
   addOldTypes(events)
-  return {changes: changes.slice(0, limit), hasOlder: changes.length > limit, trimmed}
+  return {changes: changes.slice(0, limit), hasOlder: changes.length > limit, trimmed, ...scopeOf(first)}
 }
 
 /** Like listChanges, but it reads no namespace that is only in older revisions. */
 async function loadChanges(ns, query, limit, signal) {
   if (ns) return listChanges(ns, query, limit, {signal})
-  const {changes, hasOlder, trimmed} = await listChanges('', {...query, 'omit-values': true}, limit, {signal})
-  if (!changes.length) return {changes, hasOlder, trimmed}
-  const range = {since: changes.at(-1).revision - 1, until: changes[0].revision}
-  return {...await listChanges('', {...query, ...range}, limit, {signal, quiet: true}), hasOlder, trimmed}
+  const list = await listChanges('', {...query, 'omit-values': true}, limit, {signal})
+  if (!list.changes.length) return list
+  const range = {since: list.changes.at(-1).revision - 1, until: list.changes[0].revision}
+  return {...list, changes: (await listChanges('', {...query, ...range}, limit, {signal, quiet: true})).changes}
 }
 
 /**
@@ -236,12 +240,31 @@ function filterControls({ns, when}, filters, onChange) {
   ]
 }
 
-/** Downloads every event that matches a query, as "confman log -json" prints them. */
-async function download(ns, query) {
-  const {items, trimmed} = await getList(auditPath(ns), query, {}).catch(ifMissing({items: []}))
-  downloadFile(`${ns || 'confman'}-history.jsonl`, items.map(event => JSON.stringify(event) + '\n'))
-  if (trimmed) toast('The file may lack changes. ', describeTrimmed(trimmed))
+/**
+ * Names a download after its period, in local days.
+ * @param {import('./state.js').Route} route
+ * @param {Filters} filters
+ */
+function fileNameOf({ns, when}, {isLastHour, from, to}) {
+  const now = new Date(), local = new Date(+now - now.getTimezoneOffset() * 60e3).toISOString()
+  const today = local.slice(0, 10), end = to && to < today ? to : today
+  const period = when ? 'until-' + when.replaceAll(':', '') : isLastHour
+    ? `hour-until-${today}-${local.slice(11, 16).replace(':', '')}` : from ? `${from}-to-${end}` : 'until-' + end
+  return `${ns || 'confman'}-history-${period}.jsonl`
 }
+
+/** Downloads every event that matches the filters, as "confman log -json" prints them. */
+async function download(route, filters) {
+  const name = fileNameOf(route, filters)
+  const {items, trimmed, pages} = await getList(auditPath(route.ns), queryOf(route, filters), {})
+  const {unmatched, restricted} = scopeOf(pages[0])
+  if (unmatched) throw problem({detail: `Nothing was downloaded, because ${unmatched.text}.`})
+  downloadFile(name, items.map(event => JSON.stringify(event) + '\n'))
+  toast('Downloaded ', count(items.length, 'event'), '. ', restricted && sentence(restricted.text),
+    trimmed && [' The file may lack changes. ', describeTrimmed(trimmed)])
+}
+
+const cannotList = (why, action) => emptyState('alert', 'Cannot list these changes', h('p', sentence(why)), action)
 
 /** @type {import('./router.js').View} */
 export async function historyView(route, signal) {
@@ -249,7 +272,7 @@ export async function historyView(route, signal) {
   if (ns && !canRead(ns)) return noAccess(ns)
   const filters = parseFilters(route), currentLimit = () => limits.get(filteredHref(route, filters)) ?? pageSize
   if (ns) filters.namespaces = ''
-  const list = h('div'), warning = h('div', {role: 'status'}), empty = h('div', {role: 'status'})
+  const list = h('div'), warning = h('div.stack', {role: 'status'}), empty = h('div', {role: 'status'})
   const verdicts = {}, largeChanges = {}, laterChanges = new Map(), openFolds = new Set()
   let rows = [], nameOf
   let listed // the URL with the filters that rows match
@@ -278,20 +301,26 @@ export async function historyView(route, signal) {
   /** @param {Filters} wanted */
   async function load(wanted) {
     const query = queryOf(route, wanted)
-    const {changes, hasOlder, trimmed} = await loadChanges(ns, query, currentLimit(), signal)
+    const {changes, hasOlder, trimmed, unmatched, restricted} = await loadChanges(ns, query, currentLimit(), signal)
     const hidesLater = query.by || query.until
     await markUndone(hidesLater ? await withLaterChanges(changes, laterChanges, signal) : changes, verdicts)
     const folded = await foldReencryptions(changes, largeChanges)
     if (folded.some(row => row.events.some(changesRecipients))) nameOf = await loadNames(signal)
     listed = filteredHref(route, wanted)
     const isCut = trimmed && changes.length > 0 && (wanted.isLastHour || wanted.from || wanted.to)
-    patch(warning, isCut && callout('warning', 'Changes of this period may be missing. ', describeTrimmed(trimmed)))
+    const matchesNothing = unmatched && query.namespaces.split(',').every(pattern => unmatched.keys.includes(pattern))
+    patch(warning, !matchesNothing && unmatched && callout('warning', sentence(unmatched.text)),
+      restricted && h('p.hint', sentence(restricted.text)),
+      isCut && callout('warning', 'Changes of this period may be missing. ', describeTrimmed(trimmed)))
+    if (matchesNothing) return show([], false, cannotList(unmatched.text))
     if (trimmed && !hasOlder && !isCut) {
       return show(folded, false, emptyState('clock', 'Changes may be missing', h('p', describeTrimmed(trimmed))))
     }
+    const listable = restricted ? 'the namespaces that you can read'
+      : query.namespaces.split(',').filter(pattern => !unmatched?.keys.includes(pattern)).join()
     const period = wanted.isLastHour ? 'the last hour' : wanted.from || wanted.to ? 'that period' : 'the audit log'
     show(folded, hasOlder, !changes.length && emptyState('clock', 'No changes ' +
-      `${query.namespaces && `to ${query.namespaces} `}${wanted.actor && `by ${wanted.actor} `}in ${period}`))
+      `${listable && `to ${listable} `}${wanted.actor && `by ${wanted.actor} `}in ${period}`))
   }
 
   function show(next, hasOlder, message) {
@@ -307,12 +336,11 @@ export async function historyView(route, signal) {
     try {
       await load(wanted)
     } catch (error) {
-      const isRefused = [400, 410].includes(error.status)
+      const isRefused = [400, 403, 404, 410].includes(error.status)
       if (error.status === undefined || !isRefused && listed === filteredHref(route, wanted)) throw error
       listed = undefined
       fill(warning)
-      show([], false, emptyState('alert', 'Cannot list these changes', h('p', error.detail),
-        !isRefused && button('Try again', () => reload())))
+      show([], false, cannotList(error.detail, !isRefused && button('Try again', () => reload())))
     }
   }
 
@@ -329,13 +357,13 @@ export async function historyView(route, signal) {
   on('reverts', draw, signal)
   const travel = ns && !route.when && timeline(ns, null, signal)
   const [reload] = await Promise.all([
-    loadLive(signal, event => !ns || event.namespace === ns, refresh), travel?.ready,
+    loadLive(signal, event => !ns || subjectOf(event) === ns, refresh), travel?.ready,
   ])
 
   const header = ns ? h('div', namespaceHeader(route))
-    : pageHeader({title: 'History', description: 'Every change, newest first.'})
+    : pageHeader({title: 'History', description: 'Who changed what, newest first.'})
   const toolbar = h('div.toolbar.history-filters', filterControls(route, filters, applyFilters), h('span.grow'),
-    button('Download', async () => download(ns, queryOf(route, filters)),
+    button('Download', () => download(route, filters),
       {'aria-label': 'Download as JSON lines', title: 'All matching changes with their values, as JSON lines'}))
   const cutoff = route.when && h('p.muted', `Changes up to @${route.when}. `,
     h('a', {href: viewHref('history', ns)}, 'Show the whole history'))
@@ -348,7 +376,9 @@ export async function historyView(route, signal) {
 function eventRow(event, nameOf) {
   const {action, namespace, key} = event
   if (!isConfigEvent(event)) {
-    return [h('p', eventDiff(event)), action.startsWith('key.') && !revokedName(event) && policyDiff(event)]
+    const checklist = canManageSome() && endsAccess(event) &&
+      [' ', h('a', {href: viewHref('access', event.revision), 'aria-label': 'Checklist for ' + key}, 'Checklist')]
+    return [h('p', eventDiff(event), checklist), action.startsWith('key.') && !revokedName(event) && policyDiff(event)]
   }
   return h('div.diff-row', h('a.key', {href: href(namespace, key)}, settingName(namespace, key)),
     eventDiff(event, nameOf))
@@ -390,7 +420,7 @@ function foldItem({changes, events}, renderChange, nameOf, open) {
 /** Renders one revision. */
 function changeItem(change, revert, showsNamespace, nameOf) {
   const {revision, namespace, actor, comment, timestamp, events, undoneIn} = change
-  const size = eventCount(change), label = `revision ${revision} of ${namespace}`
+  const size = eventCount(change), label = `revision ${revision} of ${namespace}`, subject = subjectOf(change)
   // An SSO login updates the user's own API key. Its comment already describes that event.
   const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
   const rowOf = event => eventRow(event, nameOf)
@@ -422,8 +452,8 @@ function changeItem(change, revert, showsNamespace, nameOf) {
     h('div.change-body',
       h('p.change-summary', authorOf(change), approverOf(change), isRollback && stateBadge('rolled-back'),
         isOverride && badge('Rollout skipped', 'warning'), isTemporaryComment(comment) && badge('Temporary'),
-        showsNamespace && namespace &&
-          h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
+        showsNamespace && subject &&
+          h('a.chip', {href: href(subject), class: isProduction(subject) && 'production'}, subject),
         why && h('span', linkify(why)),
         h('span.muted', ago(timestamp))),
       expand, details, revert && revertNotice(revert, change)),

@@ -6,7 +6,7 @@ import {statusLink} from './status.js'
 import {countFindings, ignoreOutage} from './store.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, field, filterField, matcher, pagedTable,
-  pageHeader} from './components.js'
+  exactFirst, pageHeader} from './components.js'
 import {setImportDraft} from './changeset.js'
 import {state, on, isAdmin, canEditSome, canWrite, href, viewHref, go} from './state.js'
 import {groupServices, isSystem, settingCount} from './services.js'
@@ -50,7 +50,8 @@ export async function homeView(route, signal) {
     const isMatch = ({path, description}) => matches(`${path} ${description}`)
     const services = failuresFirst(all.filter(({members}) => members.some(isMatch)))
     const others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
-    table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
+    table.show(exactFirst(services, filter.value, ({name}) => name),
+      emptyState('search', all.length ? 'No matching services' : 'No services yet'))
     patch(total, `${count(all.length, 'service')} in ${count(all.flatMap(({members}) => members).length, 'namespace')}`)
     patch(system, others.length > 0 && [h('h2', systemTitle),
       h('div.card', h('table.services', {'aria-label': systemTitle}, h('tbody', others.map(systemRow))))])

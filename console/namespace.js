@@ -7,7 +7,7 @@ import {undeliveredBadge, watchUndelivered} from './failures.js'
 import {EntryList, loadLive, revertOf, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, setChecked, badge, emptyState, icon, filterField, matcher,
-  pagedTable} from './components.js'
+  exactMatcher, pagedTable} from './components.js'
 import {changesIn, pendingChange} from './changeset.js'
 import {state, on, canRead, canEdit, canEditSome, href, viewHref, refOf} from './state.js'
 import {isSealed, affectsRecipients, sharingRuleOf, namesNamespace, recipientsKey} from './services.js'
@@ -153,7 +153,10 @@ export async function namespaceView(route, signal) {
     const searchable = entry => !entry || isSealed(entry.value) ? '' : entry.value
     shownKeys = isFiltered ? keys.filter(key => matches(searchable(list.entries.get(key)), key)) : keys
 
-    table.show(treeRows(shownKeys, path => !isFiltered && collapsedFolders.has(`${ns}/${path}`)),
+    const isExact = exactMatcher(filter.value)
+    const tree = treeRows(shownKeys.filter(key => !isExact(key)),
+      path => !isFiltered && collapsedFolders.has(`${ns}/${path}`))
+    table.show([...shownKeys.filter(isExact).map(key => ({path: key, label: key, depth: 0})), ...tree],
       emptyTable(isFiltered))
     patch(total, isFiltered && `${number(shownKeys.length)} of `, count(keys.length, 'setting'),
       !list.isComplete && ', loading more…')

@@ -1,7 +1,7 @@
 // The one path to a change of settings: a request, the server's dry run, a review of the server's
 // rows, and the same request with preconditions.
 
-import {review, diffList, serverWarning} from './review.js'
+import {review, diffList, joinRenames, serverWarning} from './review.js'
 import {rowsNeedingEncryption, copyCommandHelp, notesOf, lastRuleHelp} from './secrets.js'
 import {isConfigEvent} from './store.js'
 import {quiet, configPath, batchRequest, send, previewWrite, get, getEntry, findNote, ifMissing} from './api.js'
@@ -56,7 +56,7 @@ export async function reviewRows(plan, load) {
       return openDialog({title, ns, body, actions: submitButton('Close')})
     }
     review({
-      isDestructive: rows.some(isDeletion), ...plan, ...preview, notes,
+      isDestructive: joinRenames(rows).some(isDeletion), ...plan, ...preview, notes,
       async onConflict() {
         const next = await loadCurrent()
         if (!next) return
@@ -130,7 +130,7 @@ async function previewBatch(ns, plan) {
   ]
   const preview = {
     request, rows, left,
-    notes: [warnings.map(serverWarning), skippedNotes, rows.length > 1 && h('p.muted', summarize(rows))],
+    notes: [warnings.map(serverWarning), skippedNotes, summarize(joinRenames(rows))],
     temporaryKeys: query.revert ? rows.map(({key}) => key)
       : [...temporaryKeys, ...temporary?.keys.filter(key => !skipped.has(key)) ?? []],
     keepNotes: restated.map(({text}) => text),
@@ -176,8 +176,8 @@ function skipRows(request, all, skipped) {
 
 function summarize(rows) {
   const deleted = rows.filter(isDeletion).length, size = count(rows.length, 'setting')
-  if (deleted === rows.length) return `${size} will be deleted in one revision.`
-  return [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
+  return rows.length > 1 && h('p.muted', deleted === rows.length ? `${size} will be deleted in one revision.`
+    : [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`])
 }
 
 /**

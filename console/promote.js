@@ -31,7 +31,8 @@ const pageSize = 100
  * @typedef {import('./changeset.js').Value & PromotionFields} Promotion
  */
 
-// By "FROM TO", what the user has typed for each key. It survives Escape and leaving the page.
+// By "FROM TO", what the user has typed for each key. It survives Escape and leaving the page, but not a
+// change of its source.
 const unfinished = new Map()
 
 /**
@@ -76,8 +77,9 @@ const isLocked = ({source, base, isSecret}) => isSecret && (isSealed(source.valu
  * Renders the field of one promotion, and updates that and typed as the user types.
  * @param {Promotion} promotion
  */
-function promotionField(promotion, to, typed) {
+function promotionField(promotion, from, to, typed) {
   const {key, source, base, type} = promotion, note = h('p.hint', {role: 'status'}), box = h('div.stack')
+  const origin = h('div.hint.current', `In ${from}: `, valuePreview(source))
   const control = textControl(promotion.value, false, update)
   const input = /** @type {HTMLTextAreaElement} */ (control.input)
   input.ariaLabel = 'Value of ' + key
@@ -102,14 +104,17 @@ function promotionField(promotion, to, typed) {
     input.toggleAttribute('data-secret', !!isSecret)
     input.placeholder = !isSecret ? '' : base ? 'Leave empty to keep the current value' : 'Leave empty to skip'
     tools.hidden = !isSecret
+    origin.hidden = value === source.value
     note.classList.toggle('error', !!error)
     fill(note, error || isSecret && value && describeSecret(value))
   }
   function update() {
     const {value} = control, {isSecretChosen} = promotion
     if (!isSecretChosen) secret.checked = ![source.value, base?.value].includes(value) && looksLikePassword(key, value)
-    typed.set(key, {value, isSecret: secret.checked, isSecretChosen})
-    Object.assign(promotion, typed.get(key))
+    const entered = {value, isSecret: secret.checked, isSecretChosen}
+    if (value === source.value && !entered.isSecret) typed.delete(key)
+    else typed.set(key, {entered, revision: source.revision})
+    Object.assign(promotion, entered)
     draw()
   }
   function generate(value) {
@@ -124,16 +129,16 @@ function promotionField(promotion, to, typed) {
       base && typeOf(base) !== type ? badge(`${typeName(typeOf(base))} → ${typeName(type)}`, 'warning')
         : type !== 'string' && badge(typeName(type)),
       h('span.grow'), tools, h('label.inline', secret, 'Secret')),
-    box, note,
+    box, note, origin,
     h('div.hint.current', base ? [`Now in ${to}: `, valuePreview(base)] : `Not set in ${to}`))
 }
 
 /** Renders the first fields, and a button that shows the next ones. */
-function promotionFields(promotions, to, typed) {
+function promotionFields(promotions, from, to, typed) {
   const rest = promotions.slice(pageSize)
-  const fields = promotions.slice(0, pageSize).map(promotion => promotionField(promotion, to, typed))
+  const fields = promotions.slice(0, pageSize).map(promotion => promotionField(promotion, from, to, typed))
   const more = button(`Show more (${count(rest.length, 'setting')} left)`,
-    () => more.replaceWith(...promotionFields(rest, to, typed)))
+    () => more.replaceWith(...promotionFields(rest, from, to, typed)))
   return rest.length ? [...fields, more] : fields
 }
 
@@ -144,7 +149,7 @@ const keysNote = (tone, text, keys) => keys.length > 0 &&
  * Opens the dialog that promotes keys. It never deletes. onDone is called once they are saved or kept.
  * input is that of the review.
  */
-export async function promote(from, to, keys, onDone, input = {comment: 'Promote from ' + from}) {
+export async function promote(from, to, keys, onDone, input = {}) {
   const hasMovedOn = watchUser()
   const [all, targets, knownSecrets] = await Promise.all([
     getEntries(from), getEntries(to), secretVariables([to, ...siblingsOf(state.namespaces, to)]), loadReverts(),
@@ -153,13 +158,18 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
   const selected = new Set(keys), sources = all.filter(({key}) => selected.has(key))
   const direction = `${from} ${to}`, typed = unfinished.get(direction) ?? new Map()
   unfinished.set(direction, typed)
-  const promotions = planPromotion(sources, new Set(all.map(({key}) => key)), targets, knownSecrets).map(planned =>
-    ({...planned, ...typed.get(planned.key), ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
+  const plans = planPromotion(sources, new Set(all.map(({key}) => key)), targets, knownSecrets)
+  const outdated = plans.filter(({key, source}) => typed.has(key) && typed.get(key).revision !== source.revision)
+    .map(({key}) => key)
+  for (const key of outdated) typed.delete(key)
+  const promotions = plans.map(planned =>
+    ({...planned, ...typed.get(planned.key)?.entered, ...isLocked(planned) && {isSecret: true, isSecretChosen: true}}))
   const present = new Set([...sources, ...promotions].map(({key}) => key)) // in both spellings
   const title = ['Promote from ', mono(from), ' to ', mono(to)]
   const notes = [
     failuresIn(from).some(isStopped) &&
       callout('danger', 'A rollout failed in ', mono(from), ', possibly because of these values.'),
+    keysNote('warning', ['What you had typed is dropped, because these have changed in ', mono(from), ': '], outdated),
     keysNote('warning', ['Unsaved changes in ', mono(from), ' are not promoted: '],
       keys.filter(key => pendingChange(from, key))),
     keysNote('warning', ['This ignores your unsaved changes in ', mono(to), ', and Keep as draft replaces them: '],
@@ -177,7 +187,7 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
     const {key, source, base, value, type, isSecret} = promotion
     const isTemporary = temporary.has(source) && value === source.value
     const origin = isTemporary && {temporary: {ns: from, key: source.key, revision: source.revision}}
-    return [key, {base, to: {value, type, isSecret, ...origin}, restates: restates(promotion)}]
+    return [key, {base, to: {value, type, isSecret, promotedFrom: from, ...origin}, restates: restates(promotion)}]
   }), input)
   const forget = () => { for (const {key} of promotions) typed.delete(key) }
   const finish = () => {
@@ -192,7 +202,7 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
   }
   const rejection = h('div.stack', {role: 'alert'})
   const secrets = sources.filter(({value}) => isSealed(value)).map(({key}) => key)
-  const fields = promotionFields(promotions, to, typed)
+  const fields = promotionFields(promotions, from, to, typed)
   fields[0].querySelector('textarea').dataset.autofocus = ''
   const form = openDialog({
     title, ns: to, isWide: true,
@@ -215,4 +225,5 @@ export async function promote(from, to, keys, onDone, input = {comment: 'Promote
       })
     },
   })
+  form.addEventListener('input', () => fill(rejection))
 }

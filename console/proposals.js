@@ -14,8 +14,9 @@ export const awaitsUser = ({namespace, own, outdated}) => canApprove(namespace) 
 
 /** @param {Proposal} proposal */
 export function proposalBadge(proposal) {
-  if (proposal.outdated) return badge('Outdated', 'warning')
-  return awaitsUser(proposal) ? badge('Awaits your approval', 'info') : badge('Awaits approval')
+  const status = proposal.outdated ? badge('Outdated', 'warning')
+    : awaitsUser(proposal) ? badge('Awaits your approval', 'info') : badge('Awaits approval')
+  return [status, proposal.revokedKeys && [' ', badge('API key revoked', 'danger')]]
 }
 
 export const proposedKeys = keys => mono(markInvisible(listKeys(keys)))

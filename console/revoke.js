@@ -1,15 +1,16 @@
-// Revokes an API key, with a checklist of the access that its holder keeps.
+// Revokes an API key. The page of that event is a checklist of the access that its holder keeps.
 
 import {readersList} from './readers.js'
+import {endsAccess, revokedName} from './changes.js'
 import {review} from './review.js'
 import {listNames, withDistinctNames} from './programs.js'
 import {ownersOf, sharingRulesIn} from './secrets.js'
-import {loadSecretReport} from './store.js'
+import {loadProposals, loadSecretReport} from './store.js'
 import {getAll, getEntries, getList} from './api.js'
-import {button, callout, codeBlock, openDialog, closeDialog} from './components.js'
-import {state, canWrite, covers, grantsOf, isManager, proposalHref, viewHref} from './state.js'
-import {isReencryption, isSealed, namesNamespace, readLabel, splitPublicKeys} from './services.js'
-import {count, mono, shellWord} from './format.js'
+import {button, callout, codeBlock, emptyState, lastingToast, linkButton, pageHeader} from './components.js'
+import {state, emit, canManageSome, canWrite, covers, grantsOf, isManager, proposalHref, viewHref, go} from './state.js'
+import {isReencryption, isSealed, namesNamespace, readLabel, splitPublicKeys, withoutAPIKeyMark} from './services.js'
+import {count, exactTime, linkify, mono, sentence, shellWord} from './format.js'
 import {h, fill} from './dom.js'
 
 /** Returns the actor that the audit log has for an API key. For the grant of one person, that is their address. */
@@ -48,7 +49,7 @@ async function managerSteps(key) {
     recipients.length > 0 && h('li', h('p', `${holder} added these recipients, and may have their private keys: `,
       mono([...new Set(recipients)].sort().join(', ')), '. Confirm or replace each.')),
     (isGroup || trimmed) && h('li', h('p', `The audit log cannot show all that ${holder} added. `,
-      'Review every API key and recipient of ', mono(key.namespaces.join(', ')), '.')),
+      'Review every API key and recipient', key.namespaces && [' of ', mono(key.namespaces.join(', '))], '.')),
   ]
 }
 
@@ -56,9 +57,9 @@ async function managerSteps(key) {
  * Returns the steps for what the holder of an API key has issued, which outlives their role. others are
  * all the other API keys.
  */
-export async function issuedSteps(key, others) {
-  const holder = holderOf(key)
-  const [issued, more] = await Promise.all([issuedBy(holder, others), key.role === 'manager' ? managerSteps(key) : []])
+async function issuedSteps(key, others) {
+  const holder = holderOf(key), mayHaveManaged = key.role === 'manager' || key.isFiled
+  const [issued, more] = await Promise.all([issuedBy(holder, others), mayHaveManaged ? managerSteps(key) : []])
   const rotatable = issued.filter(({issuer, needsAdmin}) => !issuer && !needsAdmin)
   return [
     issued.length > 0 && h('li',
@@ -146,13 +147,13 @@ async function secretSteps(revoked, reads) {
 
 /**
  * Returns the steps that remain once an API key is revoked. others are all the other API keys, and reads
- * is a promise of its record of reads.
+ * is its record of reads.
  */
 async function remainingSteps(revoked, others, reads) {
   const principal = holderOf(revoked)
   const [book, issued, instances, secrets] = await Promise.all([
     getEntries(namesNamespace), issuedSteps(revoked, others), instanceSteps(principal),
-    reads.then(list => secretSteps(revoked, list)),
+    secretSteps(revoked, reads), loadProposals(),
   ])
   const rules = sharingRulesIn(book)
   const own = others.filter(key => !key.through &&
@@ -166,18 +167,20 @@ async function remainingSteps(revoked, others, reads) {
         : ' has a public key, and may still be a recipient', '. Remove them, and re-encrypt the secrets.'),
       codeBlock(`confman unshare '*' ${shellWord(recipient)}`, 'unshare command for ' + recipient))
   }
-  const proposals = state.proposals.filter(({actor}) => actor === principal)
-  const proposalLink = ({id}, i) => [i > 0 && ', ', h('a', {href: proposalHref(id)}, id)]
+  const proposals = state.proposals.filter(({actor, outdated}) => actor === principal && !outdated)
+  const proposalLink = ({id}, i) => [i > 0 && ', ', h('a', {href: proposalHref(id)}, 'proposal ' + id)]
   return [
     ...instances,
     proposals.length > 0 &&
-      h('li', h('p', `These proposals by ${principal} can still be approved: `, proposals.map(proposalLink), '.')),
+      h('li', h('p', `Check what ${principal} has proposed, which can still be approved: `,
+        proposals.map(proposalLink), '.')),
     ...[...recipients].map(unshare),
     recipients.size > 0 &&
       h('li', h('p', 'Rotate the ', h('a', {href: viewHref('secrets')}, 'secrets that then need attention'), '.')),
     ...secrets,
     own.length > 0 &&
-      h('li', h('p', `${principal} has other API keys: `, names(own), '. Revoke them too.', adminHint(own))),
+      h('li', h('p', `${principal} has other API keys: `, names(own),
+        '. Revoke them too, unless they are still needed.', adminHint(own))),
     ...issued,
   ].filter(Boolean)
 }
@@ -185,63 +188,107 @@ async function remainingSteps(revoked, others, reads) {
 /** Returns the name of an API key. One in the configuration file may have only a principal. */
 const nameOf = ({name, principal}) => name || principal
 
-const pending = id => h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
-
-/**
- * Renders a promise of the steps that remain for the holder of an API key. none follows their name if
- * there are no steps, which isDone reports.
- */
-export function checklistOf(key, steps, none) {
-  const list = pending('checklist'), holder = holderOf(key)
-  const isDone = steps.then(steps => {
-    fill(list, steps.length ? h('ol.checklist', steps) : h('p.muted', `Nothing was found: ${holder} ${none}.`))
-    return !steps.length
-  }, ({detail}) => {
-    fill(list, callout('warning', `Could not list what remains for ${holder}: ${detail}.`))
-    return false
-  })
-  return {element: h('section', h('h3', 'What remains to be done'), list), isDone}
+/** Renders a promise of some steps. none is the text if there are none. */
+function stepList(id, steps, none) {
+  const list = h('div.stack', {id, role: 'status'}, h('p.muted', 'Loading…'))
+  steps.then(
+    steps => fill(list, steps.some(Boolean) ? h('ol.checklist', steps) : none && h('p.muted', none)),
+    ({detail}) => fill(list, callout('warning', `Could not complete this list: ${detail}.`)))
+  return list
 }
 
-/** Shows lists after a save. They cannot be opened again, so a repeated Enter must not close them. */
-export const showRemaining = (title, ...lists) => openDialog({
-  title, isWide: true, body: h('div.stack', {tabindex: -1, 'data-autofocus': true}, lists),
-  actions: button('Close', closeDialog, {kind: 'primary'}),
-})
+/** Leads to the checklist of a revision. If a lost response has hidden that, the history has the link. */
+export const openChecklist = revision => go(revision ? viewHref('access', revision) : viewHref('history'))
 
 /** Reviews the revocation of one of the listed API keys, and of any others with its name. */
-export function revoke(key, all, onCommit) {
+export function revoke(key, all) {
   const {issuer, through} = key, name = nameOf(key)
   const namesakes = all.filter(other => nameOf(other) === name)
-  const reads = pending('reads')
-  const record = getList('/readers', {apiKey: name}).then(list => {
-    fill(reads, readersList(list, 'namespace'),
-      isManager() && h('p.hint', 'This covers only the namespaces that you can change.'))
-    return list
-  }, ({detail}) => {
-    fill(reads, callout('warning', `Could not list its reads: ${detail}.`))
-    return {items: [], hasFailed: true}
-  })
-  const checklist = checklistOf(key, remainingSteps(key, all.filter(other => !namesakes.includes(other)), record),
-    'has no running instance, no sharing rule under that name and no other API key, ' +
-      'and has read no current value that looks like a password')
-  const lists = [checklist.element, h('section', h('h3', 'What it has read'), reads)]
   review({
-    title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true, isWide: true,
+    title: ['Revoke API key ', mono(name)], verb: 'Revoke', isDestructive: true,
     notes: [
       h('p', through
         ? `${name} will be signed out everywhere. To block this user, disable the account in ${issuer} first.`
         : 'The API key stops working immediately. This cannot be undone.'),
       namesakes.length > 1 && h('p', `${namesakes.length} API keys have this name, and all of them will be revoked.`),
-      lists,
+      stepList('instances', instanceSteps(holderOf(key))),
+      h('p', 'Next you see what it has read, and what remains to be done.'),
     ],
-    request: {method: 'DELETE', path: '/keys/' + encodeURIComponent(name)},
-    confirmation: 'Revoked API key ' + name, onCommit,
-    async onSaved(_body, _request, headers) {
-      const note = headers?.get('Confman-Note'), list = await record
-      if (await checklist.isDone && !note && !list.items.length && !hasGaps(list)) return
-      showRemaining(['Revoked API key ', mono(name)],
-        note && callout('warning', note[0].toUpperCase() + note.slice(1) + '.'), lists)
+    request: {method: 'DELETE', path: '/keys/' + encodeURIComponent(name)}, confirmation: 'Revoked API key ' + name,
+    onSaved(_body, _request, {revision, headers}) {
+      const note = headers?.get('Confman-Note')
+      if (note) lastingToast(sentence(note))
+      openChecklist(revision)
     },
   })
+}
+
+/**
+ * Returns the API key that an event has ended, as far as the audit log and its reads show it. Of one in a
+ * configuration file, the event has only the name.
+ */
+function endedKey(event, reads) {
+  const name = revokedName(event)
+  if (name) return {name, principal: reads.items[0]?.principal ?? name, role: 'admin', isFiled: true}
+  const policy = JSON.parse(event.oldValue), isUser = String(Object.keys(policy.claims ?? {})) === 'sub'
+  return {...policy, name: event.key, ...isUser && {through: []}}
+}
+
+/** Renders the checklist of a revocation. keys are the current API keys. */
+async function revocationParts(event, name, keys) {
+  const reads = await getList('/readers', {apiKey: name})
+    .catch(({detail}) => ({items: [], hasFailed: true, detail}))
+  const key = endedKey(event, reads), holder = holderOf(key), isReused = keys.some(other => nameOf(other) === name)
+  const steps = remainingSteps(key, keys.filter(other => nameOf(other) !== name), reads)
+  return [
+    isReused && callout('warning', key.through ? `${name} has signed in again since.`
+      : ['Another API key is now named ', mono(name), '.'], ' The lists cover that too.'),
+    key.isFiled && callout('info', 'This API key was defined in the configuration file. ',
+      'Delete its entry on each node, or replace it if it is the last one, and reload. ',
+      !reads.items.length && `The audit log does not show its principal, so this page assumes ${holder}.`),
+    checklistPart(steps, `${holder} has no running instance, no sharing rule under that name and no other API key, ` +
+      'and has read no current value that looks like a password'),
+    h('section.stack', h('h2', 'What it has read'), h('div.stack', {id: 'reads'},
+      reads.hasFailed ? callout('warning', `Could not list its reads: ${reads.detail}.`)
+        : readersList(reads, 'namespace'),
+      isManager() && h('p.hint', 'This covers only the namespaces that you can change.'))),
+  ]
+}
+
+const checklistPart = (steps, none) => h('section.card.form', h('h2', 'What remains to be done'),
+  stepList('checklist', steps, `Nothing was found: ${none}.`))
+
+/**
+ * Shows what remains to be done after the revocation of an API key, or the demotion of a manager. It is
+ * computed on each visit.
+ * @type {import('./router.js').View}
+ */
+export async function checklistView({args: [text]}, signal) {
+  const revision = /^[1-9]\d{0,14}$/.test(text) && canManageSome() ? Number(text) : 0
+  const options = {signal, quiet: true}, range = {since: revision - 1, until: revision, each: 1}
+  const events = revision ? await getAll('/audit', {...range, 'omit-values': true}, options) : []
+  // The values of another event would make the user a reader of its namespace.
+  const [event] = events[0]?.action.startsWith('key.') ? await getAll('/audit', range, options) : []
+  if (!event || !endsAccess(event)) {
+    const content = emptyState('search', 'Cannot find this checklist',
+      h('p', 'Check the link. A checklist needs an unrestricted admin, or a manager of the API key’s team.'),
+      linkButton('History', viewHref('history')))
+    return {title: 'Checklist', content}
+  }
+
+  const name = revokedName(event) ?? event.key, isRevocation = event.action === 'key.delete' || !!revokedName(event)
+  const keys = await getAll('/keys', {}, options), comment = withoutAPIKeyMark(event.comment)
+  const demoted = !isRevocation && endedKey(event)
+  const parts = isRevocation ? await revocationParts(event, name, keys)
+    : checklistPart(issuedSteps(demoted, keys.filter(key => key.name !== name)),
+      `${holderOf(demoted)} has added no current API key or recipient`)
+  const title = isRevocation ? 'Revoked API key ' : 'Reduced the access of '
+  const header = pageHeader({
+    crumbs: [['Access', viewHref('access')]], title: [title, mono(name)],
+    actions: button('Check again', () => emit('reload')),
+  })
+  const byline = h('p', 'By ', h('b', event.actor), ' on ', exactTime(event.timestamp),
+    comment && [': ', linkify(comment)], '. ',
+    h('span.muted', 'The lists show the state on ', exactTime(new Date().toISOString()), '.'))
+  return {title: title + name, content: [header, byline, parts]}
 }

@@ -3,13 +3,15 @@
 import {valuePreview, followLink} from './tables.js'
 import {settingName} from './secrets.js'
 import {get} from './api.js'
-import {button, emptyState, pagedTable, pageHeader} from './components.js'
+import {button, emptyState, exactFirst, exactMatcher, pagedTable, pageHeader} from './components.js'
 import {state, href} from './state.js'
 import {isSealed, isProduction, sharingRuleOf} from './services.js'
 import {count, number} from './format.js'
 import {h, fill, sleep} from './dom.js'
 
 const batchSize = 1000 // results to load before asking whether to continue
+
+const pathOf = ({namespace, key}) => `${namespace}/${key}`
 
 function highlight(text, words) {
   const pattern = new RegExp(`(${words.map(word => word.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')).join('|')})`, 'i')
@@ -22,7 +24,7 @@ function excerpt(text, words) {
   return (start ? '…' : '') + text.slice(start, start + 300).replace(/\s+/g, ' ')
 }
 
-function resultRow({namespace, key = '', value, comment}, words) {
+function resultRow({namespace, key, value, comment}, words) {
   const isInComment = comment && words.some(word => !`${namespace}/${key}\n${value}`.toLowerCase().includes(word))
   return h('tr', {onclick: followLink},
     h('td.namespace',
@@ -42,33 +44,55 @@ export async function searchView(route, signal) {
   const namespaces = [...state.namespaces.values()]
   const results = !words.length ? [] : namespaces
     .filter(({path, description}) => words.every(word => `${path}\n${description}`.toLowerCase().includes(word)))
-    .map(({path, description}) => ({namespace: path, comment: description}))
+    .map(({path, description}) => ({namespace: path, key: '', comment: description}))
   const status = h('div.toolbar.muted', {id: 'total', role: 'status'})
   const table = pagedTable({
-    kind: 'results', label: 'Results', signatureOf: ({namespace, key}) => `${namespace}/${key ?? ''}`,
-    renderRow: row => resultRow(row, words),
+    kind: 'results', label: 'Results', signatureOf: pathOf, renderRow: row => resultRow(row, words),
   })
   fill(table.head, h('th.namespace', 'Namespace'), h('th.key', 'Key'), h('th', 'Value'))
 
   let cursor = '', searched = 0
-  const found = () => results.length ? count(results.length, 'result') : 'No results'
+  const found = () => results.length ? count(results.length + ahead.size, 'result') : 'No results'
   const total = () => Math.max(searched, namespaces.reduce((sum, {keys}) => sum + keys, 0))
+
+  const text = state.searchText, isExact = exactMatcher(text)
+  const ahead = new Map() // the exact keys that loadBatch has yet to reach
+  let isLoading = true
+
+  function draw() {
+    table.show(exactFirst([...results, ...ahead.values()], text, ({key}) => key),
+      emptyState('search', cursor ? 'Searching…' : 'Nothing matches',
+        h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
+    const mayGetNewFirstRow = words.length === 1 ? !results.some(({key}) => isExact(key)) : !results.length
+    status.classList.toggle('searching', isLoading && !!cursor && mayGetNewFirstRow)
+  }
 
   async function loadPage() {
     const {body} = await get('/search', {find: words.join(' '), cursor, limit: 200}, {signal})
     results.push(...body.items)
+    for (const item of body.items) ahead.delete(pathOf(item))
     searched += body.searched
     cursor = body.pagination.nextCursor
-    status.classList.toggle('searching', !!cursor && !results.length)
-    table.show(results, emptyState('search', cursor ? 'Searching…' : 'Nothing matches',
-      h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
+    draw()
     fill(status, cursor ? `${found()}. Searched ${number(searched)} of ${count(total(), 'setting')}…`
       : `${found()} in ${count(searched, 'setting')}`)
+  }
+
+  /** Finds the exact keys in the rest. The slash matches only where a key or one of its levels starts. */
+  async function lookAhead() {
+    for (let from = cursor; from && ahead.size < batchSize;) {
+      const {body} = await get('/search', {find: '/' + words[0], cursor: from, limit: 1000}, {signal, quiet: true})
+      for (const item of body.items.filter(({key}) => isExact(key))) ahead.set(pathOf(item), item)
+      from = body.pagination.nextCursor
+    }
   }
 
   async function loadBatch() {
     try {
       for (const limit = results.length + batchSize; cursor && results.length < limit;) await loadPage()
+      if (isLoading && words.length === 1) await lookAhead()
+      isLoading = false
+      draw()
       if (cursor) {
         fill(status, `${found()}. ${count(total() - searched, 'setting')} not searched yet.`,
           button('Continue search', loadBatch, {kind: 'small'}))

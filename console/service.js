@@ -6,7 +6,7 @@ import {openProposals} from './proposals.js'
 import {undeliveredBadge, watchUndelivered} from './failures.js'
 import {EntryList, watchBaseKeys, revertOf} from './store.js'
 import {button, linkButton, checkbox, setChecked, badge, emptyState, filterField, matcher, pagedTable,
-  pageHeader} from './components.js'
+  exactFirst, pageHeader} from './components.js'
 import {changesIn, pendingChange} from './changeset.js'
 import {state, on, emit, canEdit, whyNotEditable, encodeKey, href, viewHref} from './state.js'
 import {isSealed, typeOf, environmentsOf, isProduction, recipientsKey, variableName} from './services.js'
@@ -139,7 +139,7 @@ export async function serviceView({args: [service]}, signal) {
     const rows = {
       all, missing: all.filter(row => row.isMissing), differs: all.filter(row => row.differs.includes(true)),
     }
-    shownRows = rows[mode]
+    shownRows = exactFirst(rows[mode], filter.value, ({key}) => key)
 
     fill(modes, Object.entries({all: 'All keys', missing: 'Missing', differs: 'Different'}).map(([name, label]) =>
       button([name !== 'all' && h('i.swatch', {class: name}), label, h('span.tally', number(rows[name].length))],

@@ -28,7 +28,8 @@ function drawNavigation() {
   const {me, route: {view, ns}, cluster} = state
   if (!me.role) return
   const isProposals = ['proposals', 'proposal'].includes(view)
-  const section = isProposals || ['cluster', 'access'].includes(view) || view === 'history' && !ns ? view : 'settings'
+  const isSection = isProposals || ['cluster', 'access'].includes(view) || view === 'history' && !ns
+  const section = isSection ? view : view === 'checklist' ? 'access' : 'settings'
   const link = (name, href, ...extra) =>
     h('a', {href, 'aria-current': name.toLowerCase() === section && 'page'}, name, extra)
   const {tone, title} = assess()

@@ -54,7 +54,8 @@ export function hideSignIn() {
  * Shows the sign-in form with an optional error. onKey receives the API key that the user provides.
  */
 export function showSignIn(error, onKey) {
-  if (error && /^cm_[\w-]{0,42}$/.test(state.apiKey)) error += '. The key looks truncated, so copy it again in full'
+  const isTruncated = state.apiKey !== acceptedKey && /^cm_[\w-]{0,42}$/.test(state.apiKey)
+  if (error && isTruncated) error += '. The key looks truncated, so copy it again in full'
   if ($('signin')) return $('signin-error') && fill($('signin-error'), error)
 
   const input = h('input.mono', {type: 'password', autocomplete: 'current-password', required: true})
@@ -63,7 +64,8 @@ export function showSignIn(error, onKey) {
     event.preventDefault()
     onKey(extractKey(input.value))
   }
-  cover(h('form', {onsubmit}, h('img', {src: 'console/icon.svg', alt: ''}), h('h1', 'Sign in to Confman'), providers,
+  cover(h('form', {onsubmit, oninput: () => fill($('signin-error'))}, h('img', {src: 'console/icon.svg', alt: ''}),
+    h('h1', 'Sign in to Confman'), providers,
     field('API key', input), h('p.error', {id: 'signin-error', role: 'alert'}, error), submitButton('Sign in'),
     h('p.hint', 'Paste the API key or the whole sign-in link from your administrator. ',
       'If you just started this server, the admin API key is in ', mono('data/node1/admin.key'), '.')))
@@ -89,8 +91,24 @@ const lastSignOut = apiKey => deviceStorage[signOutRecord(apiKey)] ?? ''
 const isSignedOutElsewhere = () =>
   !!tabStorage.apiKey && lastSignOut(tabStorage.apiKey) !== (tabStorage.lastSignOut ?? '')
 
+let acceptedKey = '' // the last that a node has accepted, also before a reload
+
+/**
+ * Removes the current API key from storage, because the node has rejected it. If it used to work, this
+ * returns what to tell the user, who has not mistyped it.
+ */
+export function dropRejectedLogin() {
+  const {apiKey} = state
+  if (tabStorage.apiKey === apiKey) delete tabStorage.apiKey // unlike a sign-out, this keeps unsaved changes
+  if (deviceStorage.apiKey === apiKey) forgetStoredLogin()
+  return apiKey && apiKey === acceptedKey && (apiKey.startsWith('cm_login_')
+    ? 'Your login has expired or been revoked. Sign in again'
+    : 'Your API key has been revoked or replaced, or has expired. Ask an admin for a new one')
+}
+
 /** Keeps the current login for this tab. A new one ends any other that the device stores. */
 export function keepLogin() {
+  acceptedKey = state.apiKey
   if (state.apiKey === tabStorage.apiKey) return
   if (deviceStorage.stays === 'yes' && deviceStorage.apiKey !== state.apiKey) forgetStoredLogin()
   tabStorage.apiKey = state.apiKey

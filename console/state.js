@@ -31,6 +31,7 @@ import {isSystem, matchesPattern, namesNamespace} from './services.js'
  * @property {string} createdAt
  * @property {boolean} [own]       whether the user is its author
  * @property {string} [outdated]   why it can no longer be approved
+ * @property {string[]} [revokedKeys]  the author's API keys that have been revoked since
  * @property {string} [revert]     how long after the approval it reverts, such as 900s
  * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
  * @property {{key: string, from: ?Entry, to: ?Entry}[]} [changes]  likewise
@@ -85,6 +86,7 @@ export const state = {
 //   undo          the user wants to undo a failed change; the listener receives it
 //   deliver       the user wants the pending changes delivered; the listener receives their namespace
 //   status        the health of the cluster has been updated
+//   recovered     the node is ready again, so what has failed to load can be retried
 //   drafts        an unsaved change or import has changed
 //   dialog        a dialog has been opened, closed or typed in
 //   route         state.route has changed

@@ -8,7 +8,11 @@ import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
 export const isProposalEvent = ({action}) => action.startsWith('proposal.')
+export const isRolloutEvent = ({action}) => action.startsWith('rollout.')
 export const isRedaction = ({action}) => action === 'audit.redact'
+
+/** Returns the namespace that an event belongs to, or ''. One about a rollout names it as its key. */
+export const subjectOf = event => isRolloutEvent(event) ? event.key : event.namespace
 
 let position // where the stream resumes; see streamEvents
 let revision = 0 // the newest that has been received
@@ -43,9 +47,9 @@ export const loadProposals = coalesce(async () => {
 
 const refreshProposals = () => loadProposals().catch(ignoreOutage)
 
-/** Reports whether an event opens or closes a proposal, or may outdate one. */
-const affectsProposals = event =>
-  isProposalEvent(event) || state.proposals.some(({namespace}) => affectsRecipients(namespace, event))
+/** Reports whether an event opens or closes a proposal, or may change what is listed about one. */
+const affectsProposals = event => isProposalEvent(event) ||
+  state.proposals.some(({namespace}) => affectsRecipients(namespace, event) || event.action.startsWith('key.'))
 
 /** Reloads everything, and follows the audit log from the current revision. */
 export async function resync() {
@@ -101,7 +105,7 @@ export async function catchUp(written) {
 export async function loadLive(signal, isRelevant, load, interval) {
   const reload = coalesce(() => signal.aborted || load(), interval)
   on('changes', events => events.some(isRelevant) && reload().catch(ignoreOutage), signal)
-  on('reset', () => reload().catch(ignoreOutage), signal)
+  on('reset recovered', () => reload().catch(ignoreOutage), signal)
   await reload()
   return reload
 }
@@ -205,6 +209,7 @@ export const revertOf = (key, entry) =>
 
 /** Polls the node's health, the cluster's members and the pending reverts. */
 export const pollStatus = coalesce(async () => {
+  const wasDown = state.health.status === 'not-ready'
   try {
     state.health = await (await fetch('health/ready', {signal: AbortSignal.timeout(5000)})).json()
   } catch {
@@ -216,6 +221,7 @@ export const pollStatus = coalesce(async () => {
     await Promise.allSettled([loadCluster(), loadReverts()])
   }
   emit('status')
+  if (wasDown && state.health.status === 'ready') emit('recovered')
 })
 
 /** The entries of a namespace, now or at a past revision. Current entries are updated live. */

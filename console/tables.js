@@ -13,9 +13,9 @@ import {h, patch, lazy} from './dom.js'
 const {newSetting, deleteNamespace} = lazy('./actions.js')
 
 /** Renders a value, saved or not, for a table cell. The style sheet clips it to a few lines. */
-export function valuePreview({value, isSecret = false}) {
+export function valuePreview({value, isSecret = false, isLost = false}) {
   if (isSecret || isSealed(value)) return h('span.secret', icon('lock'), 'Secret')
-  if (!value) return h('span.muted', '(empty)')
+  if (!value) return h('span.muted', isLost ? '(not kept)' : '(empty)')
   const limit = 400, isWhole = value.length <= limit && !value.includes('\n')
   return h('span.value', isWhole ? breakable(markInvisible(value))
     : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
@@ -25,12 +25,12 @@ export function valuePreview({value, isSecret = false}) {
 export const absentBadge = isInherited => isInherited ? badge('Inherited') : badge('Missing', 'warning')
 
 /** @param {import('./changeset.js').Change} change */
-export const unsavedBadge = ({to, pair}) =>
-  to ? badge('Unsaved', 'info') : badge(pair ? 'Unsaved rename' : 'Unsaved deletion', 'danger')
+export const unsavedBadge = ({to, pair}) => to?.isLost ? badge('Enter again', 'warning')
+  : to ? badge('Unsaved', 'info') : badge(pair ? 'Unsaved rename' : 'Unsaved deletion', 'danger')
 
 /** Returns what a table shows of an unsaved change. @param {import('./changeset.js').Change} [change] */
 export const changeSignature = change =>
-  change && [change.to?.value.slice(0, 500), change.to?.type, change.to?.isSecret, change.pair]
+  change && [change.to?.value.slice(0, 500), change.to?.type, change.to?.isSecret, change.to?.isLost, change.pair]
 
 export const temporaryBadge = () => badge([icon('clock'), 'Temporary'], 'warning')
 

@@ -68,7 +68,10 @@ function parseDuration(text) {
 function parseDate(text, now, direction) {
   const zoned = /^(\d{4}-\d\d-\d\d)[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[-+]\d\d:\d\d)$/
   const [, utcDay, utcTime, zone] = zoned.exec(text) || []
-  if (zone) return new Date(`${utcDay}T${utcTime}${zone.toUpperCase()}`)
+  if (zone) {
+    const isReal = new Date(utcDay).toJSON()?.startsWith(utcDay) // a browser turns February 31 into March 3
+    return isReal ? new Date(`${utcDay}T${utcTime}${zone.toUpperCase()}`) : null
+  }
 
   const [, day, hours, minutes, seconds] = /^(.*?)(?:(?:^| |t)([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?)?$/.exec(text)
   const at = (year, month, date) => new Date(year, month, date, +hours || 0, +minutes || 0, +seconds || 0)

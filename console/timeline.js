@@ -1,12 +1,12 @@
 // Time travel: the labelled timeline of a namespace, and the "As of" field.
 
 import {describeEvent} from './changes.js'
-import {loadLive, groupByRevision, eventCount, isConfigEvent} from './store.js'
+import {loadLive, groupByRevision, eventCount, isConfigEvent, subjectOf} from './store.js'
 import {get, ifMissing, streamEvents} from './api.js'
 import {button} from './components.js'
 import {parseTime} from './time.js'
 import {state, href, go} from './state.js'
-import {apiKeyOfComment, overrideComment, withoutAPIKeyMark} from './services.js'
+import {apiKeyOfComment, spellMarks, withoutAPIKeyMark} from './services.js'
 import {count, shortDate, clockTime} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -45,7 +45,7 @@ function describeRevision(change) {
   const what = size > 1 ? `changed ${count(size, 'setting')}`
     : isConfigEvent(first) ? `changed ${first.key}` : describeEvent(first)
   const text = withoutAPIKeyMark(comment), apiKey = apiKeyOfComment(comment)
-  const why = text && ` (${text.replace(overrideComment, '-now').replace('(-revert)', '-revert')})`
+  const why = text && ` (${spellMarks(text).replace(/^\((.*)\)$/, '$1')})`
   const who = apiKey ? `${actor} (API key ${apiKey})` : actor
   return `@${revision}, ${shortDate(date)} ${clockTime(date)}: ${who} ${what}${why}`
 }
@@ -87,7 +87,7 @@ export function timeline(ns, revision, signal) {
   const earlier = button('Earlier', null, {id: 'earlier', disabled: true})
   const later = button('Later', null, {id: 'later', disabled: true})
 
-  const ready = loadLive(signal, event => event.namespace === ns, async () => {
+  const ready = loadLive(signal, event => subjectOf(event) === ns, async () => {
     const {revisions, reachesNow} = await loadRevisions(ns, revision, signal)
     const current = revision === null ? revisions.length - 1
       : revisions.findLastIndex(change => change.revision <= revision)

@@ -3,7 +3,7 @@
 import {valuePreview} from './tables.js'
 import {loadLive} from './store.js'
 import {getAll} from './api.js'
-import {emptyState, filterField, matcher, pagedTable, pageHeader, recordCell} from './components.js'
+import {emptyState, exactFirst, filterField, matcher, pagedTable, pageHeader, recordCell} from './components.js'
 import {href, viewHref} from './state.js'
 import {isSealed} from './services.js'
 import {keyName, mono} from './format.js'
@@ -29,7 +29,8 @@ export async function variablesView({args: [layers = '']}, signal) {
     const matches = matcher(filter)
     const empty = refusal ? emptyState('alert', 'These layers cannot be merged as variables', h('p', refusal))
       : emptyState('search', variables.length ? 'No matching variables' : 'No variables')
-    table.show(variables.filter(({name, value}) => matches(isSealed(value) ? '' : value, name)), empty)
+    const shown = variables.filter(({name, value}) => matches(isSealed(value) ? '' : value, name))
+    table.show(exactFirst(shown, filter.value, ({name}) => name), empty)
   }
 
   await loadLive(signal, ({namespace}) => namespaces.includes(namespace), async () => {

@@ -1,6 +1,7 @@
 // Puts the leader's verdict on a group into words and a progress bar. It decides nothing. Only
 // reasonLines and groupName speak of the leader, flags, roles and API keys, so they go behind Details.
 
+import {plainMessage} from './messages.js'
 import {badge, changeLink, icon} from './components.js'
 import {ago, count, listKeys, mono, number} from './format.js'
 import {h} from './dom.js'
@@ -78,11 +79,10 @@ const causes = {
  * Rewords the reason of an instance for someone who does not know the flags of "confman run". Instances
  * of every release send it as text. Nothing depends on a match, and any other text stays as it is.
  */
-export const plainReason = text => text
+export const plainReason = text => plainMessage(text)
   .replace(/-probe failed: ([^;]*)/, (_, why) => `health check failed (${why.replace('HTTP status', 'HTTP')})`)
   .replace('-probe', 'health check')
   .replace('-validate', 'file check')
-  .replace('a write with -now', 'a change that skipped its rollout')
   .replace(/^(health|file) check/, name => name[0].toUpperCase() + name.slice(1))
 
 const changedKeys = ({layers}) => layers.flatMap(changesOf).flatMap(({keys}) => keys)
