@@ -434,8 +434,8 @@ func TestLogAfterRetention(t *testing.T) {
 	for line, want := range map[string]bool{
 		"log old -since 1h": true, "log old A": true, "log busy -since 1 -json": true,
 		"log -since 1h": true, "log old,young": true, "log young,younger": false,
-		"log old -since 1": false, "log young -since 1h": false, "log -since 9": false,
-		"log old,young -since 1": true, "log young* -since 1": false, // a rollout of old may have followed
+		"log old A -since 1": false, "log young -since 1h": false, "log -since 9": false, "log young* -since 1": false,
+		"log old -since 1": true, "log old,young -since 1": true, // a rollout of old may have followed
 	} {
 		code, _, stderr := s.run("", strings.Fields(line)...)
 		if code != 0 || strings.Contains(stderr, "retention") != want {

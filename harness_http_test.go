@@ -245,8 +245,7 @@ func (n *node) listAll(tb testing.TB, path string, query url.Values) (all []json
 }
 
 // auditLog reads the audit log of ns, or of all namespaces if ns is empty, from n's local state.
-// The oldest event comes first.
-// That of a namespace lacks the events about its rollouts.
+// The oldest event comes first. The list of a namespace lacks the events about its rollouts.
 func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	tb.Helper()
 	path := "/api/v1/audit"
