@@ -174,8 +174,8 @@ export function editor({ns, key, entry, rules, prefersSecret, newType, closeHref
   }
 
   const findError = ({value, type, isSecret = false, isLost = false, lostName = ''}) =>
-    isLost ? `The reload has dropped this ${isSecret ? 'secret' : 'change'}` +
-      `${lostName && ', and the rename to ' + lostName}. Enter it again, or discard it`
+    isLost ? `This ${isSecret ? 'secret' : 'change'} was not kept` +
+      `${lostName && ', nor the rename to ' + lostName}. Enter it again, or discard it`
       : typeError({value, type, isSecret}) || !isSecret && rangeError(value, rules)
 
   /** Reports whether the editor is untouched, and its empty value cannot be saved. */

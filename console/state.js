@@ -31,6 +31,7 @@ import {isSystem, matchesPattern, namesNamespace} from './services.js'
  * @property {string} createdAt
  * @property {boolean} [own]       whether the user is its author
  * @property {string} [outdated]   why it can no longer be approved
+ * @property {{actor: string, revision: number}} [modified]  the last change to the key that outdated names
  * @property {string[]} [revokedKeys]  the author's API keys that have been revoked since
  * @property {string} [revert]     how long after the approval it reverts, such as 900s
  * @property {string[]} [encrypts] the plaintext keys that become secrets; not in a list
