@@ -391,9 +391,7 @@ func (m *consoleModel) reloadPage() {
 			continue
 		}
 		m.note("lost secret", row.Key)
-		if m.evalString(`$('drafts').innerText.includes(`+jsString(row.Key)+`)`) != "true" {
-			m.t.Fatalf("the reload has dropped %s without a word", row.Key)
-		}
+		m.waitText(row.Key, "#drafts")
 		m.wantRefusedFor(row.Key)
 		m.open(row.Key)
 		if m.oneIn(2) {
