@@ -402,6 +402,7 @@ func (m *consoleModel) reloadPage() {
 		m.note("edit a secret again", row.Key)
 		m.fill("Value", strings.TrimPrefix(c.to, secretSide))
 		m.unsaved[row.Key] = c
+		m.open("") // to empty this editor would ask for the secret again
 	}
 }
 
